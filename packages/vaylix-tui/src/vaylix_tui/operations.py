@@ -13,7 +13,7 @@ import vaylix_protocol as vtp
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, OutcomeUnknownError, QuotaExceededError
 from vaylix_client.hints import remedy_for
-from vaylix_client.internal import lockouts
+from vaylix_client.internal import all_nodes
 from vaylix_client.internal.quota_hints import UNNAMED_QUOTA, quota_hint
 from vaylix_client.internal.transaction_guard import TransactionGuard
 from vaylix_client.tools import PrefixDeletion, run
@@ -187,7 +187,7 @@ class Operations:
     def _goes_to_all(self, command: vtp.Command) -> bool:
         cluster = self._console.fleet.cluster
         has_several = len(cluster.nodes) > 1 or len(cluster.servers) > 1
-        return has_several and isinstance(command, lockouts.COMMANDS)
+        return has_several and isinstance(command, all_nodes.COMMANDS)
 
     async def submit(self, command: vtp.Command, title: str) -> bool:
         """Run the command of a form; return false if the user cancels, or raise `InputError`.
@@ -303,6 +303,25 @@ class Operations:
             done = await self.carry_out(node, vtp.MaintenanceOn(), title)
         if done is not None:
             self.report_done(title)
+
+    def reload(self) -> None:
+        """Reload the settings of all nodes, and show what each has applied."""
+        if (node := self._console.selected_node) is not None:
+            self._console.work(self._reload(node))
+
+    async def _reload(self, node: NodeFacts) -> None:
+        title = f"Reload the settings of {subject(self._console)}"
+        if not await self.consented(node, command := vtp.ReloadSettings(), title):
+            return
+        try:
+            checked = await self._attempt(node, command, title)
+        except InputError as error:
+            # The status line is too short for the causes of several nodes.
+            self._console.read(title, str(error))
+            return
+        if not checked.warning:
+            self.report_done(title)
+        self._console.read(title, format_reply(checked.reply, OutputMode.TABLE))
 
     def promote(self) -> None:
         """Make the selected node the leader."""

@@ -39,6 +39,7 @@ from vaylix_protocol import (
     MetricsProm,
     PauseReplication,
     PromoteFollower,
+    ReloadSettings,
     Restore,
     RestoreCheck,
     RestoreCheckFrom,
@@ -351,6 +352,17 @@ class AdminCommands:
         for all addresses.
         """
         return call_of(UnlockUser(username), reply.count)
+
+    @command
+    @staticmethod
+    def reload_settings() -> Call[dict[str, str]]:
+        """Have the connected node read its configuration again, and apply the live settings.
+
+        The entry `applied` names these, or is `none`. `pending_restart`, `overruled` and `warning`
+        are there if they have something to say. A file with an error changes nothing, and raises
+        `ServerError`.
+        """
+        return call_of(ReloadSettings(), reply.text_entries)
 
     @command
     @staticmethod

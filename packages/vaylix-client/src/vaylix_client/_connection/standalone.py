@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 AT_ANY_SERVER: Final = (
     vtp.Auth,
     vtp.Health,
+    vtp.ReloadSettings,
     vtp.SearchAudit,
     vtp.ShowAudit,
     vtp.ShowBackups,

@@ -94,13 +94,21 @@ def ask_all(
         except ServerError as error:
             notes.append(f"Only the servers of the URL are listed: SHOW CLUSTER gets {error.code}")
     answers = [Answer(reply, first), *ask_other_hosts(settings, call, members)]
+    return with_other_members(answers, call, members), notes
+
+
+def with_other_members(
+    answers: Sequence[Answer], call: Call[dict[str, str]] | None, members: Mapping[str, str]
+) -> list[Answer]:
+    """Also ask the members that have not been asked; return one answer of each node, by name."""
     rest = sorted(members.keys() - {answer.reply.node for answer in answers})
+    ask = partial(_ask, _at_first_server(answers[0].settings), call)
     with ThreadPoolExecutor() as pool:
-        answers += pool.map(partial(_ask, first, call), rest, [members[name] for name in rest])
-    # Several addresses may lead to one node.
-    answers.sort(key=lambda answer: not answer.reply.failure)
-    distinct = {answer.reply.node: answer for answer in answers}
-    return [distinct[name] for name in sorted(distinct)], notes
+        answers = [*answers, *pool.map(ask, rest, [members[name] for name in rest])]
+    # Several addresses may lead to one node. Its first reply counts, since a reload is no read.
+    answers.sort(key=lambda answer: bool(answer.reply.failure))
+    distinct = {answer.reply.node: answer for answer in reversed(answers)}
+    return [distinct[name] for name in sorted(distinct)]
 
 
 def ask_other_hosts(

@@ -21,10 +21,15 @@ class NameMask:
     """Replaces the names of unknown users. Short ones stay, since they reveal typing errors."""
 
     def __init__(self, configured_passwords: Iterable[str]) -> None:
-        # These need not meet the policy. Masking only an equal name would confirm a guess.
-        self._masks_all = not all(map(_may_be_secret, configured_passwords))
+        self._masks_all = False
+        self.hide(configured_passwords)
         # Without a key, a reader of the log could test guesses offline.
         self._key = secrets.token_bytes(32)
+
+    def hide(self, configured_passwords: Iterable[str]) -> None:
+        """Also mask these, which need not meet the policy."""
+        # Masking only an equal name would confirm a guess.
+        self._masks_all |= not all(map(_may_be_secret, configured_passwords))
 
     def apply(self, name: str) -> str:
         """Return the name, or an alias that stays the same until the server stops."""

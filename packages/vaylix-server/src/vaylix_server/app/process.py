@@ -3,7 +3,7 @@
 | signal | meaning |
 | --- | --- |
 | SIGTERM, SIGINT | shut down; during startup, exit immediately |
-| SIGHUP | reload what can change at run time: `Server.reload` |
+| SIGHUP | read the certificates and the settings again; see `reloading` |
 | SIGUSR1 | nothing, but it is logged: some tools send it after they have moved a log file |
 """
 
@@ -16,11 +16,13 @@ import os
 import signal
 import sys
 import threading
+from copy import copy
 from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
+from vaylix_server.app.reloading import Reloader
 from vaylix_server.app.server import Server, compose
-from vaylix_server.errors import SettingsError
+from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import Settings
 from vaylix_server.snapshots.gc_tuning import tune_gc
 from vaylix_server.system.descriptors import fit_connections, provide_descriptors
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import FrameType
 
+    from vaylix_server.app.reloading import Source
+
 
 # How long a thread that returns from disk I/O waits for a busy loop to release the GIL. The default
 # of 5 ms is the time of twenty batches, and a request would wait as long for a thread.
@@ -44,11 +48,14 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 
 
-def run_server(settings: Settings, *, notes: Sequence[str] = ()) -> int:
+def run_server(
+    settings: Settings, *, notes: Sequence[str] = (), source: Source | None = None
+) -> int:
     """Run a server until SIGTERM or SIGINT, and return the exit code of the process.
 
     `notes` are the caller's remarks on the configuration. Each is logged as a warning before the
-    server starts. Raises `ServerError` if the server cannot start.
+    server starts. `source` is `read_configuration` with the arguments that gave the settings; a
+    reload calls it. Raises `ServerError` if the server cannot start.
     """
     log = BackgroundLog(
         sys.stdout, as_json=settings.log_format == "json", timestamps=settings.log_timestamps
@@ -57,14 +64,15 @@ def run_server(settings: Settings, *, notes: Sequence[str] = ()) -> int:
     try:
         # Before the plugins are imported, which may log.
         with forwarding_to(log):
-            settings = _fit_default_connections(settings, log)
-            server = _compose_for_process(settings, log)
-            missing = provide_descriptors(settings.max_connections)
+            # A copy, since a reload changes it.
+            server = _compose_for_process(copy(_fit_default_connections(settings, log)), log)
+            reloader = Reloader(server, settings, source, check_settings)
+            missing = provide_descriptors(server.settings.max_connections)
             for note in (*notes, *([missing] if missing else [])):
                 log.warning("server.configuration", note)
             sys.setswitchinterval(THREAD_SWITCH_SECONDS)
             with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-                return runner.run(_serve(server, log, timer))
+                return runner.run(_serve(server, reloader, log, timer))
     finally:
         timer.cancel()
         log.drain(LOG_DRAIN_SECONDS)
@@ -119,7 +127,9 @@ def _shutdown_timer(log: BackgroundLog, seconds: int) -> threading.Timer:
     return timer
 
 
-async def _serve(server: Server, log: BackgroundLog, timer: threading.Timer) -> int:
+async def _serve(
+    server: Server, reloader: Reloader, log: BackgroundLog, timer: threading.Timer
+) -> int:
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
     broken: list[str] = []
@@ -138,19 +148,37 @@ async def _serve(server: Server, log: BackgroundLog, timer: threading.Timer) -> 
 
     loop.set_exception_handler(on_unexpected)
     manager = ServiceManager(os.environ)
-    _handle_signals(server, log, manager, stopping)
+    hangups = asyncio.Event()
+    _handle_signals(server, log, hangups, stopping)
     async with server:
         tune_gc(loop)
-        manager.ready(f"listening on {server.address}")
+        server.services.reload = reloader.reload
+        manager.ready(status := f"listening on {server.address}")
         manager.feed_watchdog(loop)
+        reloads = loop.create_task(_reload_at_each(hangups, reloader, manager, status))
         await stopping.wait()
+        reloads.cancel()
         manager.stopping()
         timer.start()
     return EXIT_FAILURE if broken or server.has_failed else 0
 
 
+async def _reload_at_each(
+    hangups: asyncio.Event, reloader: Reloader, report: ServiceManager, status: str
+) -> None:
+    while await hangups.wait():
+        hangups.clear()
+        report.reloading()
+        try:
+            await reloader.reload("SIGHUP")
+        except ServerError:
+            report.ready(f"{status}; the reload was refused, and the log says why")
+        else:
+            report.ready(status)
+
+
 def _handle_signals(
-    server: Server, log: BackgroundLog, manager: ServiceManager, stopping: asyncio.Event
+    server: Server, log: BackgroundLog, hangups: asyncio.Event, stopping: asyncio.Event
 ) -> None:
     """Give each signal its meaning, also for those that came while the process was loading."""
     loop = asyncio.get_running_loop()
@@ -167,18 +195,11 @@ def _handle_signals(
             log.info("server.shutdown", f"{name} during startup: exiting")
             _exit_immediately(log, 0)
 
-    def reload() -> None:
-        if server.is_started:
-            manager.reloading()
-        server.reload()
-        if server.is_started:
-            manager.ready(f"listening on {server.address}")
-
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stopping.set)
         # The loop learns of the signal through its wakeup descriptor, so its callback still runs.
         signal.signal(number, abort_startup)
-    loop.add_signal_handler(signal.SIGHUP, reload)
+    loop.add_signal_handler(signal.SIGHUP, hangups.set)
     loop.add_signal_handler(signal.SIGUSR1, log.info, "server.signal", "SIGUSR1 ignored")
     signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
 

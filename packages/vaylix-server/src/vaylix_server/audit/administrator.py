@@ -1,4 +1,4 @@
-"""Reports a start at which the administrator had other credentials than the configured ones."""
+"""Reports a start or reload at which the administrator lacked the configured credentials."""
 
 from __future__ import annotations
 

@@ -75,10 +75,11 @@ def _serve(
         signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
         ctx.obj = partial(read_configuration, flags, os.environ, declared=declared_choices)
         return
-    configuration = read_configuration(flags, os.environ, config, declared=declared_choices)
-    configuration.check()
+    read = partial(read_configuration, flags, dict(os.environ), config, declared=declared_choices)
+    first = read()
+    first.check()
     try:
-        sys.exit(run_server(configuration.settings, notes=configuration.notes))
+        sys.exit(run_server(first.settings, notes=first.notes, source=read))
     except OSError as error:
         # Not even an event loop could be made.
         say(str(refusal(error)))

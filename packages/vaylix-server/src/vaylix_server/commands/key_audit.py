@@ -18,6 +18,7 @@ import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import ErrorReply, InvalidPayload, Request, port_commands
+from vaylix_server.access import KeyCover
 from vaylix_server.audit.key_text import RECORDED_KEY_BYTES_MAX, recorded_key
 from vaylix_server.commands.actions import Action, Retry, Submit
 from vaylix_server.commands.audited import UNWRITABLE, name_of
@@ -31,7 +32,6 @@ from vaylix_storage.commands import Exec, ExpireAt
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from vaylix_server.access import KeyCover
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.commands.caller import Caller
     from vaylix_server.state.outcomes import Outcome
@@ -50,14 +50,17 @@ _PART_NAMES: Final = {
 class KeyAudit:
     """Records the writes of one connection to audited keys."""
 
-    def __init__(self, trail: AuditTrail, audited: KeyCover, caller: Caller) -> None:
+    def __init__(self, trail: AuditTrail, caller: Caller) -> None:
         self._trail = trail
-        self._audited = audited
         self._caller = caller
         # The name of the last announced command; None if no command is announced.
         self._announced_name: str | None = None
         # For each announced key without a record: its command, and `is_possible` of `announce`.
         self._announced: dict[bytes, tuple[str, bool]] = {}
+
+    @property
+    def _audited(self) -> KeyCover:
+        return self._caller.services.audited_keys or KeyCover(())
 
     def watch(self, request: Request, decide: Callable[[Request], Action]) -> Action:
         """Return the action for a request, and record what comes of its writes."""

@@ -30,12 +30,16 @@ class Latency:
         services = caller.services
         self._caller = caller
         self._metrics = services.metrics
-        self._slow_seconds = services.settings.slow_command_threshold_ms / 1000
+        self._settings = services.settings
         self._audit = audit
         # The type or the name of the last request that may have been answered at once.
         self.kind: type[object] | str | None = None
         # How many requests were submitted or started, and so are measured when they end.
         self.deferred_count = 0
+
+    @property
+    def _slow_seconds(self) -> float:
+        return self._settings.slow_command_threshold_ms / 1000
 
     def answered_count(self) -> int:
         """Return a number that grows by each request that is answered at once."""

@@ -47,7 +47,7 @@ class SessionRegistry:
     """
 
     def __init__(self, *, slots: int, metrics: Metrics, problems: Problems) -> None:
-        self._slots = slots
+        self.slots = slots
         self.outbox = Outbox()
         self.value_gate = ValueGate()
         self._metrics = metrics
@@ -78,11 +78,11 @@ class SessionRegistry:
         self._all_gone.clear()
         if self._stopping:
             session.abort()
-        elif len(self.members) > self._slots + BEYOND_SLOTS_MAX:
+        elif len(self.members) > self.slots + BEYOND_SLOTS_MAX:
             # Thus idle connections, however many, keep no client out.
             oldest = next(iter(self._unauthenticated))
             del self._unauthenticated[oldest]
-            if len(self._admitted) >= self._slots:
+            if len(self._admitted) >= self.slots:
                 self.note_refusal(oldest)
             oldest.abort()
 
@@ -93,7 +93,7 @@ class SessionRegistry:
         Only its first password check protects it: without that, many clients that reconnect after
         a restart would evict each other for ever.
         """
-        if len(self._admitted) >= self._slots:
+        if len(self._admitted) >= self.slots:
             candidates = (each for each in self._unauthenticated if each in self._admitted)
             oldest = next((each for each in candidates if not each.is_in_first_login()), None)
             if oldest is None:
@@ -126,7 +126,7 @@ class SessionRegistry:
         self._metrics.connections_refused += 1
         self._problems.report(
             "connections_refused",
-            f"clients were refused at the limit of {self._slots} connections; raise "
+            f"clients were refused at the limit of {self.slots} connections; raise "
             "--max-connections, or find the holders with SHOW CLIENTS",
         )
         if self._report_timer is not None:

@@ -117,6 +117,10 @@ class Agreement(enum.Enum):
     UNIFORM_SECRET = enum.auto()
 
 
+# Added to the metadata of a setting that a reload applies.
+LIVE: dict[str, object] = {"is_live": True}
+
+
 def setting(kind: Kind, help_text: str) -> dict[str, object]:
     """Return the metadata that all fields have. `Settings` uses the three functions below."""
     return {"kind": kind, "help": help_text}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from vaylix_server.settings.kinds import U16, U32, Number, Switch, Text, per_node, uniform
+from vaylix_server.settings.kinds import LIVE, U16, U32, Number, Switch, Text, per_node, uniform
 from vaylix_server.settings.listen import Endpoint, parse_endpoints
 
 
@@ -46,14 +46,16 @@ class Network:
             "Maximum number of client connections. A further one replaces one that has not logged "
             "in, or else is refused. The default is lowered to what the limit of file descriptors "
             "allows, but not below 256.",
-        ),
+        )
+        | LIVE,
     )
     handshake_timeout_seconds: int = field(
         default=10,
         metadata=uniform(
             Number(1, 3600),
             "Time a new connection has to complete the handshake and then log in or send PING.",
-        ),
+        )
+        | LIVE,
     )
     idle_timeout_seconds: int | None = field(
         default=None,
@@ -61,7 +63,8 @@ class Network:
             Number(1, U32),
             "Close a connection that has neither sent a complete request nor awaited a reply "
             "for this long; unset means never.",
-        ),
+        )
+        | LIVE,
     )
     stop_timeout_seconds: int = field(
         default=5,
@@ -69,7 +72,7 @@ class Network:
     )
     disable_compression: bool = field(
         default=False,
-        metadata=uniform(Switch(), "Never negotiate zstd compression."),
+        metadata=uniform(Switch(), "Never negotiate zstd compression.") | LIVE,
     )
     listen: str | None = field(
         default=None,

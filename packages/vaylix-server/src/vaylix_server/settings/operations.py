@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field
 
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings.kinds import U64, Choice, Number, Switch, Text, per_node, uniform
+from vaylix_server.settings.kinds import LIVE, U64, Choice, Number, Switch, Text, per_node, uniform
 from vaylix_server.settings.previous_release import OLDEST_VERSION
 
 
@@ -20,7 +20,8 @@ class Operations:
             Number(0, U64),
             "Latency at which a command counts as slow in the metrics and the audit log; 0 "
             "disables this.",
-        ),
+        )
+        | LIVE,
     )
     http_bind: str | None = field(
         default=None,
@@ -30,18 +31,19 @@ class Operations:
     )
     log_format: str = field(
         default="text",
-        metadata=per_node(Choice(("text", "json")), "Format of the log on standard output."),
+        metadata=per_node(Choice(("text", "json")), "Format of the log on standard output.") | LIVE,
     )
     log_timestamps: str = field(
         default="auto",
         metadata=per_node(
             Choice(("auto", "on", "off")),
             "Begin each text line of the log with its time; `auto` does so on a terminal only.",
-        ),
+        )
+        | LIVE,
     )
     log_requests: bool = field(
         default=False,
-        metadata=per_node(Switch(), "Log every accepted request."),
+        metadata=per_node(Switch(), "Log every accepted request.") | LIVE,
     )
     state_machine_version_max: int | None = field(
         default=None,

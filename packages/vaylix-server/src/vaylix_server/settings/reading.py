@@ -73,6 +73,8 @@ class Configuration:
     notes: tuple[str, ...]
     # Why a server must not start. Tools still work, since they may lack the server's flags.
     faults: tuple[str, ...] = ()
+    # The fields for which a flag or a variable contradicts the file.
+    overruled: tuple[str, ...] = ()
 
     def check(self) -> None:
         """Raise `SettingsError` if a server would ignore what a variable or the file asks for."""
@@ -110,6 +112,7 @@ def read_configuration(
     *,
     declared: Callable[[str], Mapping[str, Kind]] | None = None,
     needs_passwords: bool = True,
+    earlier: Settings | None = None,
 ) -> Configuration:
     """Build the settings from texts: `flags` by field name, `environ` by variable.
 
@@ -120,16 +123,14 @@ def read_configuration(
     named like fields. It loads plugins, so it is called only if some name is no field.
 
     Without `needs_passwords`, the password files are not read, and both passwords are placeholders.
+    A reload gives the `earlier` settings, whose secrets stay if they came from a pipe.
     """
     notes: list[str] = []
     port = environ.get("VAYLIX_PORT", "")
     if is_kubernetes_port(port):
         environ = {name: text for name, text in environ.items() if name != "VAYLIX_PORT"}
         notes.append(f"VAYLIX_PORT={port} comes from a Kubernetes service and is ignored")
-    if config is not None:
-        config = read_path(config, "--config")
-    elif CONFIG_VARIABLE in environ:
-        config = read_path(environ[CONFIG_VARIABLE], CONFIG_VARIABLE)
+    config = _config_path(config, environ, is_reload=earlier is not None)
     table = {} if config is None else _read_table(Path(config))
     choices: Mapping[str, Kind] = {}
     if declared is not None and _has_unknown((*flags, *table), environ):
@@ -164,11 +165,11 @@ def read_configuration(
     _gather_protocol_options(given, choices)
     _refuse_disk_settings_in_memory(given)
     if needs_passwords:
-        _read_secret_file(given, notes, "password", "password")
-        _read_secret_file(given, notes, "replication_password", "replication password")
+        _read_secret_file(given, notes, "password", "password", earlier)
+        _read_secret_file(given, notes, "replication_password", "replication password", earlier)
     else:
         given["password"] = given["replication_password"] = _Given("-", "a placeholder", 0)
-    _read_secret_file(given, notes, "data_engine_url", "URL")
+    _read_secret_file(given, notes, "data_engine_url", "URL", earlier)
     settings = Settings(
         **{name: one.value for name, one in given.items()}  # type: ignore[arg-type]  # As parsed.
     )
@@ -178,7 +179,24 @@ def read_configuration(
             "set --max-request-payload-bytes above it, too"
         )
     origins = {name: one.source for name, one in given.items()}
-    return Configuration(settings=settings, origins=origins, notes=tuple(notes), faults=faults)
+    overruled = tuple(
+        name
+        for name, text in file.items()
+        if name in origins and text != flags.get(name, environ.get(variable_of(name), text))
+    )
+    return Configuration(
+        settings=settings, origins=origins, notes=tuple(notes), faults=faults, overruled=overruled
+    )
+
+
+def _config_path(flag: str | None, environ: Mapping[str, str], *, is_reload: bool) -> str | None:
+    if flag is None and CONFIG_VARIABLE not in environ:
+        return None
+    source = (environ[CONFIG_VARIABLE], CONFIG_VARIABLE) if flag is None else (flag, "--config")
+    path = read_path(*source)
+    if is_reload and _is_pipe(Path(path)):
+        raise SettingsError(f"{path} is no regular file, so only a restart can read it again")
+    return path
 
 
 def read_file_settings(
@@ -374,7 +392,14 @@ def _secret_in(path: Path, what: str) -> str:
         return read_secret(stream, name, what)
 
 
-def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, what: str) -> None:
+def _is_pipe(path: Path) -> bool:
+    """Return whether a second reading would wait for ever, or find nothing."""
+    return path.is_fifo() or path.is_char_device()
+
+
+def _read_secret_file(
+    given: dict[str, _Given], notes: list[str], name: str, what: str, earlier: Settings | None
+) -> None:
     """Read a secret from its file, unless a source of higher rank gives the secret itself."""
     file, secret = given.get(f"{name}_file"), given.get(name)
     if file is None:
@@ -385,7 +410,7 @@ def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, wha
         del given[f"{name}_file"]
         return
     path = Path(str(file.value))
-    text = _secret_in(path, what)
+    text = getattr(earlier, name) if earlier and _is_pipe(path) else _secret_in(path, what)
     if is_quoted(text):
         notes.append(f"the {what} in {path} {_KEPT}")
     given[name] = file._replace(value=text)

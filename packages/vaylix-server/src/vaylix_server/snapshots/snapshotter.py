@@ -132,8 +132,7 @@ class Snapshotter:
         self._interim_requests: WeakSet[asyncio.Future[None]] = WeakSet()
         self._task: asyncio.Task[None] | None = None
         self._is_stopping = False
-        self._interval = settings.snapshot_interval_seconds or math.inf
-        # When the last regular snapshot or the server began, and the seconds until the next is due.
+        # When the last regular snapshot or the server began, and the most seconds until the next.
         self._begun_at, self._due_after = self._loop.time(), self._first_interval(storage)
         # The size of the log after the last regular snapshot, less what was removed since.
         self._log_bytes = 0 if storage.history_bytes is None else storage.history_bytes()
@@ -274,6 +273,10 @@ class Snapshotter:
         now_ms, is_member = self._wall_ms(), self._before_removal is not None
         return min(now_ms, self._write_path.read_time_ms()) if is_member else now_ms
 
+    @property
+    def _interval(self) -> float:
+        return self._settings.snapshot_interval_seconds or math.inf
+
     def _first_interval(self, storage: Storage) -> float:
         """Return the seconds from the start until time asks for a regular snapshot."""
         count, first_ms = storage.log_since_regular() if storage.log_since_regular else (0, 0)
@@ -293,7 +296,7 @@ class Snapshotter:
         """Return whether time or the length of the log ask for a regular snapshot."""
         if self._machine.last_applied <= self._last_index and not self._is_interim:
             return False
-        if self._loop.time() - self._begun_at >= self._due_after:
+        if self._loop.time() - self._begun_at >= min(self._due_after, self._interval):
             return True
         if self._loop.time() < self._retry_at:
             return False
@@ -424,7 +427,7 @@ class Snapshotter:
         """Take a snapshot; False when a restore has begun meanwhile."""
         started = self._loop.time()
         if not is_interim:
-            self._begun_at, self._due_after = started, self._interval
+            self._begun_at, self._due_after = started, math.inf
         await self._write_path.wait_applied()
         if self._write_path.failure is not None:
             raise LogPoisonedError(f"the log has failed: {self._write_path.failure}")

@@ -63,6 +63,9 @@ class OpenConnection(Protocol):
     def sample_rate(self, now: float) -> None:
         """Take a sample for its `RequestRate`."""
 
+    def adopt_settings(self) -> None:
+        """Renew its copies of live settings."""
+
     def end(self, reason: str) -> None:
         """Close it after the replies to all earlier requests; the reason is logged."""
 

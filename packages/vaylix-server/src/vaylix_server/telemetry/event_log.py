@@ -46,10 +46,14 @@ class EventLog:
         self, stream: TextIO | None = None, *, as_json: bool = False, timestamps: str = "off"
     ) -> None:
         self._stream = sys.stdout if stream is None else stream
-        self._has_time = self._stream.isatty() if timestamps == "auto" else timestamps == "on"
-        self._as_json = as_json
+        self.set_format(as_json=as_json, timestamps=timestamps)
         self._dropped = 0
         self._sampler, self._period_end = Sampler(), 0.0
+
+    def set_format(self, *, as_json: bool, timestamps: str) -> None:
+        """Write the further lines in this format."""
+        self._has_time = self._stream.isatty() if timestamps == "auto" else timestamps == "on"
+        self._as_json = as_json
 
     def info(self, component: str, text: str) -> None:
         """Log an event of normal operation."""

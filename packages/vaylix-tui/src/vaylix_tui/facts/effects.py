@@ -155,6 +155,8 @@ def _on_nodes(command: vtp.Command, cluster: ClusterFacts, node: str) -> list[st
             return [f"{node} becomes the leader. Writes pause briefly; none is lost."]
         case vtp.PauseReplication():
             return [f"{node} stops replicating until you resume it."]
+        case vtp.ReloadSettings():
+            return ["Each node applies its configuration file.", "A smaller cache loses keys."]
         case vtp.CloseClient(number=client):
             return [f"Closes connection {client} of {node}. Its open transaction is lost."]
     return []

@@ -21,7 +21,7 @@ _PER_NODE: Final = (
     *("persistence.last_", "persistence.oldest_", "persistence.wal_segment_count"),
     *("persistence.wal_size_bytes", "security.storage_key_id", "usage."),
     *("persistence.backup_lag_seconds", "runtime.locked_auth_records", "security.cert_"),
-    *("storage.key_count", "transport.listen"),
+    *("storage.key_count", "transport.listen", "config."),
 )
 # How INFO shows a secret in a cluster: a digest, and the ID of the key that has made it.
 _FINGERPRINT: Final = re.compile(r"#[0-9a-f]{8}/([0-9a-f]{8})")

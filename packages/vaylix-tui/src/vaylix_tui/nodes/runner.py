@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from vaylix_client import Call
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, server_error
-from vaylix_client.internal import lockouts
+from vaylix_client.internal import all_nodes
 from vaylix_client.internal.preflight import (
     TIMEOUT_SECONDS,
     operand_warning,
@@ -61,7 +61,7 @@ def unnamed_servers(cluster: ClusterFacts) -> list[NodeReply]:
     """Return a failure for each server with the same users that the console may not connect to."""
     is_shared = any(node.shares_users for node in cluster.nodes)
     listed = [server.address for server in cluster.servers if is_shared]
-    return lockouts.unnamed_servers(listed, [node.address for node in cluster.nodes])
+    return all_nodes.unnamed_servers(listed, [node.address for node in cluster.nodes])
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,8 +119,8 @@ class Runner:
         return CheckedReply(reply, outdated or (warning if isinstance(reply, Ok) else ""), reach)
 
     async def run_at_all(self, cluster: ClusterFacts, command: Command) -> CheckedReply:
-        """Run a command about lockouts at each node. The warning names those that fail."""
-        call = lockouts.node_call(command)
+        """Run one of `all_nodes.COMMANDS` at each node, and name those that fail."""
+        call = all_nodes.node_call(command)
 
         async def ask(node: NodeFacts) -> NodeReply:
             try:
@@ -132,7 +132,7 @@ class Runner:
                 return NodeReply(node.name, {}, {}, f"no reply within {_NODE_SECONDS:g} s")
 
         replies = await asyncio.gather(*map(ask, cluster.nodes))
-        reply, remark, warning = lockouts.combine(command, [*replies, *unnamed_servers(cluster)])
+        reply, remark, warning = all_nodes.combine(command, [*replies, *unnamed_servers(cluster)])
         return CheckedReply(reply, warning, remark)
 
     async def _warning(self, address: str, command: Command) -> str:

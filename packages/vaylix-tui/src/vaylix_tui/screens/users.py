@@ -7,7 +7,7 @@ from typing import ClassVar
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
-from vaylix_client.internal.lockouts import combine
+from vaylix_client.internal.all_nodes import combine
 from vaylix_tui.facts.text import Grade, counted
 from vaylix_tui.nodes.runner import unnamed_servers
 from vaylix_tui.screens import user_forms

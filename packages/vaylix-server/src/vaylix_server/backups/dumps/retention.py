@@ -36,12 +36,12 @@ class DumpRetention:
     def __init__(self, directory: Path, node_id: str, count: int | None) -> None:
         self._directory = directory
         self._node_id = node_id
-        self._count = count
+        self.count = count
         self._last_number = 0
 
     def mark(self, sidecar: Sidecar, path: Path) -> Sidecar:
         """Return the sidecar for a new dump, whose path is resolved. Call `prune` first."""
-        if self._count is None:
+        if self.count is None:
             return sidecar
         name = str(path.relative_to(self._directory.resolve()))
         self._last_number += 1
@@ -54,7 +54,8 @@ class DumpRetention:
         The dump that was just `written` counts as the newest, also if the `prune` before it failed.
         Raises OSError and BackupError.
         """
-        if self._count is None:
+        # Read once, since a reload may change it.
+        if (count := self.count) is None:
             return []
         base = self._directory.resolve()
         own: dict[Path, Sidecar] = {}
@@ -64,7 +65,7 @@ class DumpRetention:
                 own[base / each.name], numbers[base / each.name] = each.sidecar, number
                 self._last_number = max(self._last_number, number)
         newest_first = sorted(own, key=lambda path: (path != written, -numbers[path]))
-        old = newest_first[self._count :]
+        old = newest_first[count:]
         if old:
             good = next((path for path in newest_first if _is_good(path, own[path])), None)
             old = [path for path in old if path != good]

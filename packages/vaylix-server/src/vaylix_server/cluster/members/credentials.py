@@ -29,13 +29,17 @@ class PasswordCredentials(Credentials):
     """Derives the keys. Hashes are computed on the loop, 30 ms once for each salt."""
 
     def __init__(self, settings: Settings, access: AccessState, lockout: PeerLockout) -> None:
-        self._user, self._password = settings.peer_credentials
-        super().__init__(self._user, self._password.encode())
+        self.configure(settings)
         self._lockout = lockout
         self._explicit_user = settings.replication_user
         # Whether no change in the log affects the credentials.
         self.is_fixed = settings.replication_password is not None or settings.disable_auth
         self._access = access
+
+    def configure(self, settings: Settings) -> None:
+        """Take the credentials of a start or a reload."""
+        self._user, self._password = settings.peer_credentials
+        super().__init__(self._user, self._password.encode())
         # The last salt that a member has sent, and the key for it.
         self._salted = (b"", b"")
         # The last hash that the configured password was checked against, and the outcome.
@@ -89,7 +93,7 @@ class PasswordCredentials(Credentials):
         if not self.is_configured_valid():
             raise StreamError(
                 f"the administrator's password has changed; to admit {peer.node_id}, "
-                "restart the members with the new password"
+                "reload the members with the new password"
             )
         return self.configured_key()
 

@@ -47,14 +47,12 @@ class PeerLockout:
         self._now_ms = now_ms
         self._records_all = settings.audit_commands
         # The address is also the name, so that no failure counts against other addresses.
-        self._lockouts = LockoutTable(
-            LockoutPolicy(
-                window_seconds=settings.auth_failure_window_seconds,
-                failures_max=settings.auth_failure_limit,
-                lockout_seconds=settings.auth_lockout_seconds,
-            )
-        )
+        self._lockouts = LockoutTable(LockoutPolicy.of(settings))
         self._admitted: deque[tuple[str, str, str]] = deque(maxlen=REMEMBERED_NODES_MAX)
+
+    def set_policy(self, policy: LockoutPolicy) -> None:
+        """Apply other limits to the failures from now on."""
+        self._lockouts.policy = policy
 
     def on_proof(self, hello: Hello, address: str, is_correct: bool) -> None:  # noqa: FBT001
         """Record the proof of a node that has dialed; raises `StreamError` if it is locked out."""

@@ -1,4 +1,4 @@
-"""MAINTENANCE ON, OFF and STATUS for one node, and CLUSTER MAINTENANCE ON and OFF for all."""
+"""What an operator changes in a running server: maintenance, of one node or all, and settings."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from vaylix_server.commands.spec import (
     Records,
     unlogged,
 )
+from vaylix_server.errors import ServerError
 from vaylix_server.state.maintenance import MAINTENANCE_VERSION, SetMaintenance
 from vaylix_server.write.changes import submit_change
 
@@ -121,7 +122,25 @@ async def _submit(caller: Caller, change: SetMaintenance, request: Request) -> E
     return await submit_shared(caller, engine, change)
 
 
+def _reload_settings(caller: Caller, _request: Request) -> Action:
+    services, reload = caller.services, caller.services.reload
+    if reload is None:
+        why = "this server is embedded in a program, or is still starting, so it reads no file"
+        return vtp.ErrorCode.UNSUPPORTED_COMMAND.reply(why)
+
+    async def run() -> vtp.Reply:
+        try:
+            entries = await reload(caller.login.actor)
+        except ServerError as error:
+            why = f"no setting has changed: {vtp.without_credentials(str(error))}"
+            return vtp.ErrorCode.INVALID_ARGUMENTS.reply(why)
+        return vtp.Entries(tuple((name.encode(), text.encode()) for name, text in entries.items()))
+
+    return Start(lambda answer: services.tasks.start(run(), answer))
+
+
 COMMANDS: Final[Records] = {
+    vtp.ReloadSettings: unlogged(_reload_settings, in_maintenance=True),
     vtp.MaintenanceOn: unlogged(_on, in_maintenance=False),
     vtp.MaintenanceOnFor: unlogged(_on, names=["reason"], in_maintenance=False),
     vtp.MaintenanceOff: unlogged(_off, in_maintenance=True),

@@ -78,7 +78,8 @@ class SharedUsers:
         self.revision = 0
         self._state = SharedState(b"", {}, None)
         self.has_row = asyncio.Event()
-        self._has_joined = False
+        # The configured credentials in the server's own log, when they were last reconciled.
+        self._reconciled: tuple[ReconcileAdmin, ...] | None = None
         self._missing_grant = ""
         # It is decided once, so that a client with the default password cannot change the outcome.
         self._has_default_password: bool | None = None
@@ -122,21 +123,22 @@ class SharedUsers:
             self._adopt(row)
 
     async def join(self) -> None:
-        """Refresh; the first time, also create the row or reconcile the administrator."""
+        """Refresh; create the row if need be, and reconcile a newly configured administrator."""
         may_create = self._settings.share_users and self._recorded is None and not self.revision
         if may_create and _is_absent(await self._store.read_shared(0)):
             revision = self._next_revision()
             state = SharedState.of(self._machine, revision, {})
             await self._store.swap_shared(0, SharedRow(revision, state.encode()))
         await self.refresh()
-        if self.revision and not self._has_joined:
+        configured = tuple(self._machine.access.configured_admins)
+        if self.revision and configured != self._reconciled:
             was_valid = await self._has_configured_password()
             await self._reconcile_administrator(was_valid=was_valid)
             if not await self._has_configured_password():
                 self._report_password(PasswordOutcome.KEPT)
             elif not was_valid:
                 self._report_password(PasswordOutcome.REPLACED)
-            self._has_joined = True
+            self._reconciled = configured
 
     async def submit(self, change: AccessCommand | SetMaintenance) -> ErrorReply | None:
         """Apply a change to the row; return its refusal, if it has one."""

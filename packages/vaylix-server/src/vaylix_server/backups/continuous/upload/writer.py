@@ -153,7 +153,7 @@ class BackupWriter:
         self._problems = problems
         self._node_name, self._restored, self._ancestry = node_name, restored, ancestry
         self._calls = StoreCalls(problems, run, SILENCE_SECONDS)
-        self._period = interval_seconds * _PERIOD_SHARE
+        self.interval_seconds = interval_seconds
         self.window_seconds = window_seconds
         self._window_ms = round(1000 * window_seconds)
         self._chain: _Chain | None = None
@@ -205,6 +205,10 @@ class BackupWriter:
         if oldest_ms is None and chain is not None and chain.last_piece is not None:
             oldest_ms = chain.base.time_ms
         return oldest_ms
+
+    @property
+    def _period(self) -> float:
+        return self.interval_seconds * _PERIOD_SHARE
 
     def start(self) -> None:
         """Begin a chain, as soon as the node is up to date."""

@@ -1,7 +1,7 @@
-"""Combines the replies of several nodes to SHOW LOCKS or UNLOCK USER. Pure.
+"""Combines the replies of several nodes to a command that each answers for itself. Pure.
 
-Each node has its own lockouts, and an application may log in at any node. So shell and console
-send both commands to several. The combined reply has the form of a single node's reply.
+Each node has its own lockouts and its own configuration file. So shell and console send SHOW LOCKS,
+UNLOCK USER and RELOAD SETTINGS to several.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_client._call import call_of, text_entries
 from vaylix_client.reports import NodeReply
-from vaylix_protocol import CountReply, Entries, ShowLocks, UnlockUser
+from vaylix_protocol import CountReply, Entries, ErrorCode, ReloadSettings, ShowLocks, UnlockUser
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from vaylix_protocol import Command, Reply
 
 
-COMMANDS: Final = (ShowLocks, UnlockUser)
+COMMANDS: Final = (ReloadSettings, ShowLocks, UnlockUser)
+_UNNAMED: Final = "name this server in the URL"
 
 
 class Combined(NamedTuple):
@@ -48,11 +49,13 @@ def unnamed_servers(listed: Collection[str], named: Collection[str]) -> list[Nod
     A named address may be spelled otherwise, so only a longer list shows a missing one.
     """
     missing = [each for each in listed if each not in named] if len(listed) > len(named) else []
-    return [NodeReply(address, {}, {}, "name this server in the URL") for address in missing]
+    return [NodeReply(address, {}, {}, _UNNAMED) for address in missing]
 
 
 def combine(command: Command, replies: Sequence[NodeReply]) -> Combined:
-    """Add up the ended lockouts, or list each lockout with its longest remaining time."""
+    """Add up ended lockouts, list each lockout with its longest time, or list the reloads."""
+    if isinstance(command, ReloadSettings):
+        return _combine_reloads(replies)
     entries = [pair for reply in replies for pair in reply.entries.items()]
     reply: Reply
     if isinstance(command, UnlockUser):
@@ -66,3 +69,18 @@ def combine(command: Command, replies: Sequence[NodeReply]) -> Combined:
     nodes = ", ".join(each.node for each in replies if each.entries)
     failures = (f"{missed} {each.node}: {each.failure}" for each in replies if each.failure)
     return Combined(reply, nodes and f"{found} {nodes}", "; ".join(failures))
+
+
+def _combine_reloads(replies: Sequence[NodeReply]) -> Combined:
+    """Put the node's name before each entry. If a node that was asked has failed, so does this."""
+    missed = "; ".join(
+        f"not reloaded at {one.node}: {one.failure}" for one in replies if one.failure
+    )
+    entries = {f"{one.node}.{name}": text for one in replies for name, text in one.entries.items()}
+    if all(one.failure in {"", _UNNAMED} for one in replies):
+        pairs = tuple((name.encode(), text.encode()) for name, text in entries.items())
+        return Combined(Entries(pairs), "", missed)
+    parts = [missed, *(f"{name}={text}" for name, text in entries.items())]
+    if any("password" in one.entries.get("applied", "").split(",") for one in replies):
+        parts.append("if your own password has changed, repeat the command with the new one")
+    return Combined(ErrorCode.INVALID_ARGUMENTS.reply("; ".join(parts)), "", "")

@@ -1,19 +1,20 @@
-"""Repeats SHOW LOCKS and UNLOCK USER at the other servers of the URL.
+"""Repeats SHOW LOCKS, UNLOCK USER and RELOAD SETTINGS at the other servers of the URL.
 
-A member that the URL does not name only gets a warning. So a script that visits each node gets the
-result of that node, and a client that reaches only one address waits for no other.
+A reload also goes to the other members of a cluster. For lockouts these only get a warning. So a
+script that visits each node gets the result of that node, and waits for no other.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from vaylix_client._call import text_entries
 from vaylix_client.errors import ClientError
-from vaylix_client.internal.lockouts import COMMANDS, Combined, combine, node_call, unnamed_servers
+from vaylix_client.internal.all_nodes import COMMANDS, Combined, combine, node_call, unnamed_servers
 from vaylix_client.reports import NodeReply
 from vaylix_client.shell._reports import member_addresses, server_addresses
-from vaylix_protocol import ErrorReply, Health, ShowCluster
+from vaylix_protocol import ErrorCode, ErrorReply, Health, ReloadSettings, ShowCluster
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -40,23 +41,36 @@ class OtherNodes:
         # By address. A server is asked once, since each request counts against the rate limit.
         self._topologies: dict[str, _Topology] = {}
 
+    def prepare(self, command: Command, *, in_transaction: bool) -> None:
+        """Find the present nodes before a reload, whose new password may end the session."""
+        if isinstance(command, ReloadSettings) and not in_transaction:
+            self._topologies.clear()
+            with suppress(ClientError):
+                self._topology(self._settings().address)
+
     def repeat(self, command: Command, reply: Reply) -> Combined:
-        """For a command about lockouts, add the other nodes. A failure there becomes a warning."""
-        if not isinstance(command, COMMANDS) or isinstance(reply, ErrorReply):
+        """For one of `COMMANDS`, add the replies of the other nodes."""
+        is_reload = isinstance(command, ReloadSettings)
+        failure = f"{reply.message} ({reply.code})" if isinstance(reply, ErrorReply) else ""
+        # A wrong file at this node keeps no other from reloading.
+        is_wrong_file = is_reload and failure.endswith(f"({ErrorCode.INVALID_ARGUMENTS.code})")
+        if not isinstance(command, COMMANDS) or (failure and not is_wrong_file):
             return Combined(reply, "", "")
         # Imported here, so that other commands start without its modules.
-        from vaylix_client.shell._node_reports import ask_other_hosts  # noqa: PLC0415
+        from vaylix_client.shell import _node_reports as nodes  # noqa: PLC0415
 
         call, settings = node_call(command), self._settings()
         try:
             node, members, engine_servers = self._topology(settings.address)
         except ClientError as error:
             return Combined(reply, "", f"only {settings.address} was reached: {error.message}")
-        answers = ask_other_hosts(settings, call, members)
-        replies = [NodeReply(node, {}, call.decode(reply)), *(each.reply for each in answers)]
-        addresses = (settings.address, *(each.settings.address for each in answers))
+        own = NodeReply(node, {}, {} if failure else call.decode(reply), failure)
+        answers = [nodes.Answer(own, settings), *nodes.ask_other_hosts(settings, call, members)]
+        if is_reload and members and settings.socket_path is None:
+            answers = nodes.with_other_members(answers, call, members)
+        replies = [each.reply for each in answers]
         # The URL may spell the address of a member otherwise, or name a load balancer.
-        named = [members.get(each.node, at) for each, at in zip(replies, addresses, strict=True)]
+        named = [members.get(each.reply.node, each.settings.address) for each in answers]
         replies += unnamed_servers((members or engine_servers).values(), named)
         return combine(command, replies) if len(replies) > 1 else Combined(reply, "", "")
 

@@ -1,0 +1,51 @@
+"""Gives the administrator the password that a reload has read, by the rules of a start."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import ErrorReply
+from vaylix_server.access import ReconcileAdmin
+from vaylix_server.access.passwords import hash_password, verify_password
+from vaylix_server.write.run import FutureOwner, Run
+
+if TYPE_CHECKING:
+    from vaylix_server.commands.services import Services
+
+
+# Less than the shell and the console wait for a node.
+_WAIT_SECONDS: Final = 3.5
+_POLL_SECONDS: Final = 0.05
+
+
+async def adopt_password(services: Services) -> str | None:
+    """Have the configured password logged; return a warning unless it soon logs in."""
+    user, password = services.settings.user, services.settings.password
+    services.authenticator.mask.hide([password])
+    phc = services.authenticator.hash_of(user)
+    is_valid = await asyncio.to_thread(verify_password, password, phc)
+    if services.cluster is not None:
+        services.cluster.follow_password()
+    else:
+        # Also a password that follows an ALTER USER is logged, so that a start knows it as the
+        # configured one. The same hash keeps the logins. Shared users follow this log.
+        run = Run(owner := FutureOwner(), "")
+        logged = phc if is_valid else await asyncio.to_thread(hash_password, password)
+        run.change = ReconcileAdmin(user, logged)
+        services.write_path.submit(run)
+        if isinstance(outcome := await owner.outcome, ErrorReply):
+            return f"the password has not changed: {outcome.message}; reload again"
+        if services.engine is not None:
+            services.engine.tend_soon()
+    deadline = services.loop.time() + _WAIT_SECONDS
+    while not is_valid and services.loop.time() < deadline:
+        await asyncio.sleep(_POLL_SECONDS)
+        if phc != (phc := services.authenticator.hash_of(user)):
+            is_valid = await asyncio.to_thread(verify_password, password, phc)
+    if is_valid:
+        return None
+    return (
+        "the configured password does not log in: either the change waits for a leader or the "
+        "database, or an ALTER USER has replaced it"
+    )
