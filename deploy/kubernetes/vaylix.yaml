@@ -1,6 +1,18 @@
 # A cluster of three nodes. It needs the Secrets `vaylix`, `vaylix-replication` and `vaylix-key`:
 # README.md in this folder has the steps for a new cluster and for an upgrade.
 apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: vaylix
+  labels: {app: vaylix}
+data:
+  # A reload applies changes of this file, unlike those of variables; see README.md.
+  vaylix.toml: |
+    # README.md adds up what the volume holds.
+    wal-retain-bytes = "1GiB"
+    audit-retain-files = 3
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: vaylix-nodes
@@ -133,6 +145,7 @@ spec:
             - name: VAYLIX_CLUSTER_PEERS
               value: >-
                 vaylix-0@vaylix-0.vaylix-nodes:9173,vaylix-1@vaylix-1.vaylix-nodes:9173,vaylix-2@vaylix-2.vaylix-nodes:9173
+            - {name: VAYLIX_CONFIG, value: /run/config/vaylix/vaylix.toml}
             - {name: VAYLIX_LISTEN, value: "resp=0.0.0.0:6379"}
             - {name: VAYLIX_PASSWORD_FILE, value: /run/secrets/vaylix/password}
             - name: VAYLIX_REPLICATION_PASSWORD_FILE
@@ -143,9 +156,6 @@ spec:
             - {name: VAYLIX_BACKUP_DIR, value: /var/backups/vaylix}
             # For `kubectl exec`, whose user can read the password anyway.
             - {name: VAYLIX_LOCAL_SOCKET, value: /var/lib/vaylix/server.sock}
-            # README.md adds up what the volume holds.
-            - {name: VAYLIX_WAL_RETAIN_BYTES, value: 1GiB}
-            - {name: VAYLIX_AUDIT_RETAIN_FILES, value: "3"}
           # Recovery reads the whole log before the server listens.
           startupProbe:
             httpGet: {path: /livez, port: http}
@@ -174,6 +184,8 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/vaylix}
             - {name: dumps, mountPath: /var/backups/vaylix}
+            # Without `subPath`, so that Kubernetes updates the files.
+            - {name: config, mountPath: /run/config/vaylix, readOnly: true}
             - {name: password, mountPath: /run/secrets/vaylix, readOnly: true}
             - {name: replication, mountPath: /run/secrets/vaylix-replication, readOnly: true}
             - {name: key, mountPath: /run/secrets/vaylix-key, readOnly: true}
@@ -183,6 +195,8 @@ spec:
         # It ends with the pod. optional/backup.yaml keeps dumps on a lasting volume.
         - name: dumps
           emptyDir: {}
+        - name: config
+          configMap: {name: vaylix}
         - name: password
           secret: {secretName: vaylix, defaultMode: 0440}
         - name: replication

@@ -133,7 +133,7 @@ MATRIX: list[Row] = [
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ClusterMaintenanceOn("moving")),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ClusterMaintenanceOff()),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowLocks(), vtp.UnlockUser("bob")),
-    *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowSlow()),
+    *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowSlow(), vtp.ReloadSettings()),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowClients(), vtp.CloseClient(0)),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowAudit(), vtp.SearchAudit()),
     *rows(P.BACKUP, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowBackups(), vtp.DumpDownload(0)),

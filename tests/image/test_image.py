@@ -339,8 +339,8 @@ def test_the_systemd_recipe_installs_what_the_unit_starts(engine):
         umask 077
         apt-get update
         {re.sub(r"(?m)^systemctl .*", "", recipe)}
-        export CREDENTIALS_DIRECTORY=/run/credentials {variable}
-        install -D -o vaylix /etc/vaylix/password $CREDENTIALS_DIRECTORY/password
+        export {variable}
+        chown vaylix /etc/vaylix/password
         setpriv --reuid vaylix --regid vaylix --clear-groups {start} config show
     """
     finished = engine.run(

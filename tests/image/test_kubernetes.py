@@ -58,7 +58,7 @@ def test_a_pod_meets_the_restricted_pod_security_standard(pod):
     assert context["seccompProfile"] == {"type": "RuntimeDefault"}
     assert not context.keys() & {"sysctls", "seLinuxOptions", "appArmorProfile"}
     for volume in pod["volumes"]:
-        assert volume.keys() <= {"name", "secret", "persistentVolumeClaim", "emptyDir"}
+        assert volume.keys() <= {"name", "secret", "configMap", "persistentVolumeClaim", "emptyDir"}
     for container in (*pod.get("initContainers", ()), *pod["containers"]):
         assert container["securityContext"] == {
             "allowPrivilegeEscalation": False,
@@ -68,9 +68,9 @@ def test_a_pod_meets_the_restricted_pod_security_standard(pod):
         assert not any("hostPort" in port for port in container.get("ports", ()))
 
 
-def test_log_and_audit_log_keep_to_a_third_of_the_volume():
-    given = {each["name"]: each.get("value") for each in NODE["containers"][0]["env"]}
-    settings = settings_from_text({}, {name: given[name] for name in given if "RETAIN" in name})
+def test_log_and_audit_log_keep_to_a_third_of_the_volume(tmp_path):
+    (tmp_path / "vaylix.toml").write_text(OBJECTS["ConfigMap vaylix"]["data"]["vaylix.toml"])
+    settings = settings_from_text({}, {"VAYLIX_CONFIG": str(tmp_path / "vaylix.toml")})
     log_bytes = settings.wal_retain_bytes + 2 * settings.snapshot_wal_bytes
     audit_bytes = (settings.audit_retain_files + 1) * settings.audit_rotate_bytes
     size = NODES["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
@@ -101,6 +101,7 @@ def pods(tmp_path):
         pods.secrets["vaylix"] = {"password": b"of the administrator\n"}
         pods.secrets["vaylix-replication"] = {"replication-password": b"of the nodes\n"}
         pods.secrets["vaylix-key"] = {"key": secrets.token_hex(32).encode() + b"\n"}
+        pods.config_maps["vaylix"] = dict(OBJECTS["ConfigMap vaylix"]["data"])
         yield pods
 
 
@@ -179,6 +180,20 @@ def test_an_upgrade_takes_the_keys_off_the_volumes_while_the_cluster_serves(pods
     start(pods, NODE, ["vaylix-0"])
     assert list(pods.home.glob("*/data/storage.key*")) == []
     assert shell(pods, "vaylix-0", "get count").strip() == "4"
+
+
+@pytest.mark.timeout(600)
+def test_a_reload_applies_the_config_map_and_the_password(pods):
+    start(pods, NODE)
+    pods.config_maps["vaylix"]["vaylix.toml"] += 'audit-keys = "flags/*"\n'
+    pods.secrets["vaylix"] = {"password": b"another one\n"}
+    apply, *reloads = kubectl_lines("Change a setting or the password")
+    assert (apply, len(reloads)) == (["apply", "-f", "vaylix.yaml"], len(ADDRESSES))
+    for _, name, _, *command in reloads:
+        finished = pods.exec(name, *command)
+        assert (finished.returncode, "applied=audit-keys,password" in finished.stdout) == (0, True)
+    client = ["vaylix-client", "--url=vaylix://vaylix:9173", "--password=another one", "info"]
+    assert "runtime.audit_keys=flags/*" in pods.exec("vaylix-1", *client).stdout
 
 
 @pytest.mark.timeout(600)

@@ -461,6 +461,6 @@ def test_a_mistaken_pattern_is_refused(patterns, error):
 
 
 async def test_a_server_without_an_audit_log_refuses_the_setting(tmp_path):
-    with pytest.raises(SettingsError, match="--audit-keys needs an audit log"):
+    with pytest.raises(SettingsError, match=r"--audit-keys .* no audit log"):
         async with serve_in_memory(tmp_path, Settings(audit_keys="*", storage_backend="memory")):
             pass

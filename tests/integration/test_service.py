@@ -18,6 +18,7 @@ import pytest
 from click.testing import CliRunner
 
 from support.processes import eventually, refusal, tree
+from vaylix_client.blocking import connect
 from vaylix_server.cli.command import root_command
 from vaylix_server.testing import ServerProcess
 
@@ -69,7 +70,6 @@ def test_the_unit_starts_a_server_with_settings_that_exist(tmp_path: Path) -> No
     (line,) = (line for line in UNIT.read_text().splitlines() if line.startswith("ExecStart="))
     for path, content in (("password", "secret"), ("vaylix.toml", "")):
         (tmp_path / path).write_text(content)
-    line = line.replace("${CREDENTIALS_DIRECTORY}", str(tmp_path))
     line = line.replace("/etc/vaylix", str(tmp_path))
     program, *flags = shlex.split(line.removeprefix("ExecStart="))
     assert Path(program).name == "vaylix"
@@ -80,6 +80,35 @@ def test_the_unit_starts_a_server_with_settings_that_exist(tmp_path: Path) -> No
     (tmp_path / "vaylix.toml").write_text('data-dir = "/var/lib/restored"')
     result = CliRunner().invoke(root_command(), [*flags, "config", "show"], env=variables)
     assert "VAYLIX_DATA_DIR overrules it" in result.stderr
+
+
+@pytest.mark.medium
+def test_the_unit_reloads_file_and_password_and_fails_for_a_wrong_file(
+    tmp_path: Path, manager: socket.socket
+) -> None:
+    text = UNIT.read_text().replace("/etc/vaylix", str(tmp_path))
+    text = text.replace("/usr/local/bin", str(Path(sys.executable).parent))
+    config, password = tmp_path / "vaylix.toml", tmp_path / "password"
+    config.touch()
+    password.write_text("the first one")
+    _, *flags = shlex.split(re.findall(r"(?m)^ExecStart=(.*)", text)[0])
+    variables = {"NOTIFY_SOCKET": str(tmp_path / "notify")}
+    with ServerProcess(tmp_path / "data", *flags, environment=variables) as server:
+        assert next_message(manager)["READY"] == "1"
+
+        def reload():
+            lines = re.findall(r"(?m)^ExecReload=(.*)", text.replace("$MAINPID", str(server.pid)))
+            codes = [subprocess.run(shlex.split(line), check=False).returncode for line in lines]
+            assert next_message(manager)["RELOADING"] == "1"
+            return any(codes), "refused" in next_message(manager)["STATUS"]
+
+        config.write_text("max-connections = 77")
+        password.write_text("the second one")
+        assert reload() == (False, False)
+        config.write_text("max-connection = 78")
+        assert reload() == (True, True)
+        with connect("vaylix://{}:{}".format(*server.address), password="the second one") as client:
+            assert client.info()["runtime.max_connections"] == "77"
 
 
 def test_the_unit_restarts_a_failed_server_for_ever_with_a_pause() -> None:

@@ -99,15 +99,20 @@ class Pods(contextlib.ExitStack):
         if (owner := claim.removeprefix("data-")) in ADDRESSES:
             directory = self.home / owner / "data"
         directory.mkdir(parents=True, exist_ok=True)
-        if secret := declared.get("secret"):
-            entries = _look_up(self.secrets, secret, "secretName")
-            paths = {item["key"]: item["path"] for item in secret.get("items", ())}
-            # The kubelet puts the files behind symbolic links, too.
-            for key, content in entries.items():
-                path = paths.get(key) if paths else key
-                if path and not (directory / path).exists():
-                    (directory / f"..{path}").write_bytes(content)
-                    (directory / f"..{path}").chmod(secret.get("defaultMode", 0o644))
+        source, entries = declared.get("secret") or declared.get("configMap") or {}, {}
+        if "secretName" in source:
+            entries = _look_up(self.secrets, source, "secretName")
+        elif source:
+            texts = _look_up(self.config_maps, source, "name")
+            entries = {key: text.encode() for key, text in texts.items()}
+        paths = {item["key"]: item["path"] for item in source.get("items", ())}
+        # The kubelet puts the files behind symbolic links, too, and follows changes.
+        for key, content in entries.items():
+            if path := paths.get(key) if paths else key:
+                (directory / "..new").write_bytes(content)
+                (directory / "..new").chmod(source.get("defaultMode", 0o644))
+                (directory / "..new").replace(directory / f"..{path}")
+                if not (directory / path).exists():
                     (directory / path).symlink_to(f"..{path}")
         return directory
 

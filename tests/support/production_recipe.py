@@ -75,11 +75,10 @@ class Machine:
         assert not self.service.steps
         assert self.logged("systemctl")[-3:] == ["enable", "--now", "vaylix"]
         private = {path for path in self.etc.iterdir() if not path.stat().st_mode & stat.S_IROTH}
-        # systemd reads the password itself.
-        assert private - set(map(Path, self.logged("chown"))) == {self.etc / "password"}
+        assert private <= set(map(Path, self.logged("chown")))
         unit = self.service.path("/etc/systemd/system/vaylix.service").read_text()
         line = self.service.local(re.search(r"(?m)^ExecStart=(.*)", unit)[1])
-        _, *flags = shlex.split(line.replace("${CREDENTIALS_DIRECTORY}", str(self.etc)))
+        _, *flags = shlex.split(line)
         data = Path(
             self.service.local(re.search(r"(?m)^Environment=VAYLIX_DATA_DIR=(.*)", unit)[1])
         )

@@ -31,6 +31,8 @@ def store(keyspace, keys):
 
 
 def candidates(keyspace, quota=A, size_bytes=2**40):
+    while keyspace.table.count_shard():
+        pass
     return [key for key, *_ in keyspace.table.eviction_candidates(quota, 1, size_bytes, 0)]
 
 

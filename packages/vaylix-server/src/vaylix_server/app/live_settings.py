@@ -5,7 +5,7 @@ A live setting that is read from `Services.settings` at each use needs nothing h
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_protocol import Capabilities, Compression, ConnectionSettings
 from vaylix_server.access import KeyCover
@@ -22,9 +22,6 @@ if TYPE_CHECKING:
     from vaylix_server.connections.registry import SessionRegistry
     from vaylix_server.settings import Settings
     from vaylix_storage.internal import Table
-
-
-NO_AUDIT_LOG: Final = "--audit-keys needs an audit log; start with --audit-log-path"
 
 
 def follow_settings(services: Services, registry: SessionRegistry) -> None:

@@ -10,9 +10,10 @@ import asyncio
 from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from vaylix_server.app.live_settings import NO_AUDIT_LOG, follow_settings
+from vaylix_server.app.live_settings import follow_settings
 from vaylix_server.app.new_password import adopt_password
-from vaylix_server.errors import ServerError, SettingsError
+from vaylix_server.app.startup_log import quota_warnings
+from vaylix_server.errors import ServerError
 from vaylix_server.settings import Configuration, Settings, flag_of
 from vaylix_server.settings.kinds import LIVE
 from vaylix_server.system.descriptors import fit_connections, provide_descriptors
@@ -60,7 +61,7 @@ class Reloader:
         async with self._lock:
             try:
                 # A file on a network volume may hang.
-                read, changes, pending = await asyncio.to_thread(self._read)
+                read, changes, pending, warnings = await asyncio.to_thread(self._read)
             except ServerError as error:
                 services.log.error("server.reload", f"settings: not changed: {error}")  # noqa: TRY400
                 # Only the log has the cause, which may quote the file.
@@ -70,7 +71,8 @@ class Reloader:
                 raise
             services.problems.resolve(_PROBLEM)
             services.diagnostics.pending_restart = _names(pending)
-            warnings = await self._apply(changes)
+            if changes:
+                warnings += await self._apply(changes)
             entries = {
                 "applied": _names(changes) or "none",
                 "pending_restart": _names(pending),
@@ -87,8 +89,8 @@ class Reloader:
                 services.log.warning("server.configuration", warning)
             return entries | ({"warning": "; ".join(warnings)} if warnings else {})
 
-    def _read(self) -> tuple[Configuration, dict[str, Any], set[str]]:
-        """Return the configuration, the live values that differ, and the other names that do."""
+    def _read(self) -> tuple[Configuration, dict[str, Any], set[str], list[str]]:
+        """Return the configuration, the changed live values, the other changes, and warnings."""
         old, services = self._in_force, self._server.services
         read = self._source(earlier=old)
         read.check()
@@ -104,18 +106,18 @@ class Reloader:
             # The default password replaces no other, and one of another user must not.
             pending |= changed & {"password"}
         if pending:
+            # Only then, since it reads the keys, which may have come from a pipe.
             self._check(new)
         changes = {name: getattr(new, name) for name in sorted(changed - pending)}
         # The new values must also fit the old ones that wait for a restart.
-        if replace(old, **changes).audit_keys and services.audit is None:
-            raise SettingsError(NO_AUDIT_LOG)
-        return read, changes, pending
+        warnings = (
+            self._server.check_effect(replace(services.settings, **changes)) if changes else []
+        )
+        return read, changes, pending, warnings
 
     async def _apply(self, changes: dict[str, Any]) -> list[str]:
         """Return warnings, once all of the new values hold."""
         services, old, warnings = self._server.services, self._in_force, []
-        if not changes:
-            return []
         self._in_force, running = replace(old, **changes), dict(changes)
         if (wanted := changes.get("max_connections")) is not None:
             is_default = wanted == Settings.max_connections
@@ -130,7 +132,7 @@ class Reloader:
             warnings.append(warning)
         while services.memory.count_step():  # noqa: ASYNC110 - each round does work.
             await asyncio.sleep(0)
-        return list(filter(None, warnings))
+        return [*filter(None, warnings), *quota_warnings(services)]
 
     def _audit(self, actor: str, details: dict[str, str]) -> None:
         if (trail := self._server.services.audit) is not None:

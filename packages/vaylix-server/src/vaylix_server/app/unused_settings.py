@@ -102,6 +102,8 @@ def _protections(settings: Settings, backend: StorageBackend) -> _Unused:
         yield ("authenticator", "tls_client_user"), f"{_NO_LOGINS}; leave that out"
     if settings.audit_log_path is None and not backend.is_durable:
         yield ("audit_commands", "audit_fail_policy"), _NO_AUDIT_LOG
+        if settings.audit_keys:
+            yield ("audit_keys",), _NO_AUDIT_LOG
     # A member needs no role after its first start.
     joins = settings.cluster_peers or settings.replication_role == "follower"
     if settings.replication_upstream and not joins:

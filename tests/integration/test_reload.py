@@ -1,0 +1,205 @@
+"""A reload reads the file again: all or nothing, and on all nodes by the shell and the console."""
+
+import asyncio
+import json
+import os
+import signal
+import threading
+
+import pytest
+from click.testing import CliRunner
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, until
+from support.processes import logged
+from support.reloads import Configured
+from vaylix_client.blocking import connect
+from vaylix_client.errors import ServerError
+from vaylix_client.shell import main
+from vaylix_server import SettingsError
+from vaylix_server.testing import ServerProcess, serve_in_memory
+from vaylix_tui.settings import ConsoleSettings
+from vaylix_tui.testing import open_console
+
+pytestmark = pytest.mark.medium
+
+SECRET, NEW = "Meadow-House-42", "Second-Secret-22"
+QUOTA = 'memory-quotas = "a/*=1MiB"\n'
+
+
+def client_of(server, **options):
+    return connect("vaylix://{}:{}".format(*server.address), **options)
+
+
+def test_a_file_with_any_error_changes_nothing_and_health_says_so(tmp_path):
+    (config := tmp_path / "vaylix.toml").touch()
+    wrong_lines = (
+        "audit-key = 'x'",
+        "audit-keys = 'a/'",
+        "max-key-bytes = 'many'",
+        "request-burst = 5",
+        "storage-backend = 'none'",
+        "tls-min-version = '1.3'",
+        "bind = '192.0.2.1'",
+        "not TOML",
+    )
+    with (
+        ServerProcess(tmp_path / "data", f"--config={config}") as server,
+        client_of(server) as client,
+    ):
+        for line in wrong_lines:
+            config.write_text(QUOTA + line)
+            with pytest.raises(ServerError, match="no setting has changed"):
+                client.reload_settings()
+        config.unlink()
+        with pytest.raises(ServerError, match="cannot read the configuration file"):
+            client.reload_settings()
+        assert client.info()["runtime.memory_quotas"] == "none"
+        assert client.health()["reason"].startswith("settings_not_loaded")
+        # As Windows saves it.
+        config.write_text(QUOTA, encoding="utf-8-sig", newline="\r\n")
+        server.signal(signal.SIGHUP)
+        logged(server, "settings, by SIGHUP: applied: memory-quotas")
+        assert "settings_not_loaded" not in str(client.health())
+
+
+def test_a_reload_names_what_waits_or_is_overruled_and_audits_no_secret(tmp_path):
+    (config := tmp_path / "vaylix.toml").touch()
+    flags, variables = (
+        (f"--config={config}", "--max-connections=500"),
+        {"VAYLIX_LOG_FORMAT": "text"},
+    )
+    with (
+        ServerProcess(tmp_path / "data", *flags, environment=variables) as server,
+        client_of(server) as client,
+    ):
+        config.write_text(
+            QUOTA + "max-connections = 7\nlog-format = 'json'\nwal-segment-size-bytes = '8MiB'\n"
+            f"replication-password = '{SECRET}'"
+        )
+        assert client.reload_settings() == {
+            "applied": "memory-quotas",
+            "pending_restart": "replication-password,wal-segment-size-bytes",
+            "overruled": "max-connections by --max-connections,log-format by VAYLIX_LOG_FORMAT",
+        }
+        info = client.info()
+        assert info["config.pending_restart"] == "replication-password,wal-segment-size-bytes"
+        assert info["runtime.wal_segment_size_bytes"] == str(64 << 20)
+        config.write_text(QUOTA)
+        assert client.reload_settings() == {"applied": "none"}
+        assert "config.pending_restart" not in client.info()
+    text = (tmp_path / "data/audit.log").read_text()
+    first, _ = (
+        each for each in map(json.loads, text.splitlines()) if "reload" in each["event_type"]
+    )
+    assert {"by": "vaylix", "memory_quotas": "a/*=1MiB"}.items() <= first["details"].items()
+    assert SECRET not in text
+
+
+def test_a_pipe_is_not_read_again(tmp_path):
+    def piped(name, text):
+        os.mkfifo(path := tmp_path / name)
+        threading.Thread(target=path.write_text, args=(text,), daemon=True).start()
+        return f"--{name}={path}"
+
+    with (
+        ServerProcess(tmp_path / "a", piped("config", QUOTA)) as server,
+        client_of(server) as client,
+    ):
+        with pytest.raises(ServerError, match="only a restart"):
+            client.reload_settings()
+        assert client.info()["runtime.memory_quotas"] == "a/*=1048576"
+    with (
+        ServerProcess(tmp_path / "b", piped("password-file", SECRET)) as server,
+        client_of(server, password=SECRET) as client,
+    ):
+        assert client.reload_settings() == {"applied": "none"}
+
+
+async def test_an_embedded_server_says_that_it_has_no_file(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        assert "embedded" in (await (await server.login()).ask(vtp.ReloadSettings())).message
+
+
+def address_of(node):
+    return f"127.0.0.1:{node.settings.port}"
+
+
+async def shell(node, password=SECRET):
+    arguments = ["--url", f"vaylix://vaylix:{password}@{address_of(node)}", "reload", "settings"]
+    return await asyncio.to_thread(CliRunner().invoke, main, arguments)
+
+
+async def test_the_shell_reloads_all_members_and_fails_if_one_does(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
+        leader, follower, third = nodes = await cluster.roles()
+        files = {node: Configured(node.server) for node in nodes}
+        assert await follower.ask(vtp.Set(b"team/1", b"x" * 2000)) == vtp.Ok()
+        files[leader].write(memory_quotas="team/*=1000")
+        files[third].write(max_key_bytes=99)
+        result = await shell(follower)
+        assert result.exit_code == 0, result.output
+        assert f"{leader.name}.applied=memory-quotas" in result.stdout
+        assert f"{third.name}.pending_restart=max-key-bytes" in result.stdout
+        assert (await follower.ask(vtp.Set(b"team/2", b"x"))).code == "SRV-013"
+
+        async def is_listed():
+            shown = await follower.fields(vtp.ShowCluster())
+            return shown.get(f"member.{third.name}.pending_restart") == "max-key-bytes"
+
+        await until(is_listed)
+        files[leader].write()
+        files[follower].wanted = SettingsError("a typing error")
+        result = await shell(follower)
+        assert result.exit_code != 0
+        assert f"not reloaded at {follower.name}: no setting has changed: a typing" in result.stderr
+        assert await follower.ask(vtp.Set(b"team/2", b"x")) == vtp.Ok()
+
+
+async def test_the_new_password_of_one_member_holds_at_all_and_admits_nodes(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
+        leader, follower, third = nodes = await cluster.roles()
+        files = {node: Configured(node.server) for node in nodes}
+        assert await leader.ask(vtp.ClusterMaintenanceOn()) == vtp.Ok()
+        assert await files[follower].reload(password=NEW) == {"applied": "password"}
+
+        async def has_ended():
+            replies = [await node.ask(vtp.WhoAmI()) for node in nodes]
+            return all(isinstance(reply, vtp.ErrorReply) for reply in replies)
+
+        await until(has_ended)
+        # The old files of the others do not bring the old password back.
+        assert (await shell(third, NEW)).exit_code == 0
+        for file in files.values():
+            file.write(password="Third-Secret-333")
+        result = await shell(leader, NEW)
+        assert result.exit_code == 0 or "repeat the command with the new one" in result.stderr
+        assert (await shell(leader, "Third-Secret-333")).exit_code == 0
+        replica = await cluster.add(
+            "r", password="Third-Secret-333", replication_upstream=address_of(follower)
+        )
+        await replica.wait_for_line("replica")
+
+
+async def test_the_console_reloads_all_nodes_and_shows_a_pending_restart(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
+        await cluster.roles()
+        files = [Configured(node.server) for node in cluster.nodes]
+        files[0].write(idle_timeout_seconds=999)
+        files[2].write(max_key_bytes=99)
+        addresses = tuple(map(address_of, cluster.nodes))
+        settings = ConsoleSettings(name="here", addresses=addresses, password=SECRET)
+        async with open_console(settings, size=(120, 30)) as driver:
+            await driver.see("connected to 3 nodes")
+            await driver.press("L")
+            await driver.see("y  confirm")
+            await driver.press("y")
+            await driver.see("idle-timeout-seconds")
+            assert "n3.pending_restart" in driver.screen
+            await driver.press("escape")
+            await driver.see("Restart pending: n3")
+            files[1].wanted = SettingsError("a typing error")
+            await driver.press("L")
+            await driver.see("y  confirm")
+            await driver.press("y")
+            await driver.see("not reloaded at n2: no setting has changed: a typing error")
