@@ -37,7 +37,7 @@ def test_only_an_emptied_voter_is_to_be_removed(votes, remedy):
 @pytest.mark.parametrize(("votes", "remedy"), [("true", "R replaces it"), ("false", "by itself")])
 def test_a_node_whose_disk_is_lost_keeps_its_id(votes, remedy):
     leader, lost = node("node-1"), silent("node-3")
-    leader.replication.update({"member.node-3.state": "unreachable", "member.node-3.voter": votes})
+    leader.replication.update({"member.node-3.reachable": "false", "member.node-3.voter": votes})
     text = " ".join(advice(cluster(leader, node("node-2"), lost), lost))
     assert "with that ID and an empty directory" in text
     assert remedy in text
