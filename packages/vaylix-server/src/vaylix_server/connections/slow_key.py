@@ -1,7 +1,5 @@
 """Finds the key of a slow command. The search waits until then, since it decodes the command."""
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 import msgspec
@@ -9,6 +7,7 @@ import msgspec
 from vaylix_protocol import KEY_BYTES_MAX, CommandBase
 from vaylix_server.commands.spec import DataCommand
 from vaylix_server.commands.table import record_of
+from vaylix_server.state.keyspace_payload import array_start
 from vaylix_server.write.run import Run
 from vaylix_server.write.run_cursor import RunCursor
 from vaylix_storage.commands import Command
@@ -16,6 +15,7 @@ from vaylix_storage.encoded import Span
 from vaylix_storage.operations import keys_of
 
 _DECODE: Final = msgspec.msgpack.Decoder(Command).decode
+_SPLIT: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 def first_key(subject: Any) -> bytes:  # noqa: ANN401
@@ -27,7 +27,8 @@ def first_key(subject: Any) -> bytes:  # noqa: ANN401
         if isinstance(subject, Run):
             subject = keys_of(subject.commands[-1]) if subject.span is None else subject.span
         if isinstance(subject, Span):
-            subject = keys_of(subject.commands()[-1])
+            # Only the last is decoded, since every run is slow in an overload.
+            subject = keys_of(_DECODE(_SPLIT(array_start(subject.count) + subject.encoded())[-1]))
         elif isinstance(subject, RunCursor):
             subject = keys_of(_DECODE(subject.commands))
         elif isinstance(subject, CommandBase):

@@ -1,12 +1,11 @@
 """The recent slow commands of this process, for SHOW SLOW. They hold no values."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from vaylix_protocol.grammar import escape_controls
+from vaylix_server.access import KeyCover
 
 SLOW_COMMANDS_MAX: Final = 128
 SHOWN_KEY_BYTES_MAX: Final = 128
@@ -26,15 +25,16 @@ class SlowCommand(NamedTuple):
     # Whole, since a grant may depend on its end. Empty if the command has none.
     key: bytes
 
-    def text(self, *, with_key: bool) -> str:
+    def text(self, readable: KeyCover | None) -> str:
         """Return the value of its entry; only the user name can hold spaces."""
+        is_shown = self.key and readable is not None and readable.has_all((self.key,))
         key = escape_controls(self.key[:SHOWN_KEY_BYTES_MAX].decode(errors="backslashreplace"))
         key += "..." * (len(self.key) > SHOWN_KEY_BYTES_MAX)
         return (
             f"user={self.username} address={self.address} port={self.port} "
             f"time_ms={self.ended_at_ms} duration_us={round(self.seconds * 1e6)} "
             f"command={self.command} count={self.command_count} name={self.client_name}"
-        ) + (f" key={quote(key, safe='/:@')}" if key and with_key else "")
+        ) + (f" key={quote(key, safe='/:@')}" if is_shown else "")
 
 
 class SlowLog:

@@ -31,11 +31,8 @@ def _show_clients(caller: Caller, _request: Request) -> Action:
 
 
 def _show_slow(caller: Caller, _request: Request) -> Action:
-    cover = caller.login.readable
-    return bounded_entries(
-        (b"%d" % number, slow.text(with_key=bool(cover and cover.has_all((slow.key,)))).encode())
-        for number, slow in caller.services.slow_log.recent
-    )
+    recent, cover = caller.services.slow_log.recent, caller.login.readable
+    return bounded_entries((b"%d" % number, each.text(cover).encode()) for number, each in recent)
 
 
 def _close_client(caller: Caller, request: Request) -> Action:
