@@ -118,10 +118,11 @@ async def test_slowlog_names_the_stored_key(tmp_path, monkeypatch, is_encoded):
         for command in (*commands, [*script, "e", "value"], [*script, "f", "value"]):
             await client.ask(command)
         await client.ask_all("MULTI", "APPEND g value", "EXEC")
+        await client.ask_all("MULTI", "SET h value", "GET h", "EXEC")
         rows = [b" ".join(entry[3]).decode() for entry in await client.ask("SLOWLOG GET -1")]
     assert [row for row in reversed(rows) if " " in row] == [
         *["SET a", "GET b", "HGET c", "APPEND d"],
-        *["EVAL @db1/e", "EVAL @db1/f", "EXEC @db1/g"],
+        *["EVAL @db1/e", "EVAL @db1/f", "EXEC @db1/g", "EXEC @db1/h"],
     ]
 
 
