@@ -160,8 +160,8 @@ def slow_report(replies: Sequence[NodeReply]) -> Report[SlowRow]:
             int(fields["duration_us"]) / 1000,
             fields["command"],
             int(fields["count"]),
-            *(fields[name] for name in ("name", "user", "port", "address")),
-            unquote(fields.get("key", "")) or None,
+            **{name: fields[name] for name in ("name", "user", "port", "address")},
+            key=unquote(fields.get("key", "")) or None,
         )
         for node, number, fields in _numbered(replies)
     ]
