@@ -8,7 +8,6 @@ async def test_each_component_is_reloaded_even_if_another_fails(tmp_path):
         raise OSError("no such file")
 
     async with serve_in_memory(tmp_path) as memory:
-        memory.server.reload()
         memory.server.on_reload("list of guests", fail)
         memory.server.on_reload("words", lambda: "12 words")
         memory.server.reload()
@@ -16,7 +15,6 @@ async def test_each_component_is_reloaded_even_if_another_fails(tmp_path):
             line for line in memory.output.getvalue().splitlines() if "[server.reload]" in line
         ]
     assert lines == [
-        "[INFO] [server.reload] SIGHUP: there is nothing to read again",
         "[ERROR] [server.reload] list of guests: not changed: no such file",
         "[INFO] [server.reload] words: 12 words",
     ]

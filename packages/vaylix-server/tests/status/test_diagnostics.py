@@ -6,7 +6,6 @@ import re
 from pathlib import Path
 
 import vaylix_protocol as vtp
-from vaylix_server.connections.session import Session
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.metrics import METRICS, Metrics
 from vaylix_server.testing import WireClient, serve_in_memory
@@ -107,10 +106,8 @@ async def test_slow_commands_are_counted(tmp_path: Path) -> None:
 async def test_each_slow_command_is_counted_once_however_it_is_served(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
-        (session,) = server.server.services.clients.values()
-        assert isinstance(session, Session)
         # Everything takes longer than this.
-        session._latency._slow_seconds = 1e-12
+        vars(server.server.settings)["slow_command_threshold_ms"] = 1e-9
         metrics = server.server.services.metrics
         reads: list[vtp.Command] = [vtp.Get(b"k%d" % number) for number in range(65)]
         write, ping = vtp.Set(b"k", b"v"), vtp.Ping()
