@@ -191,13 +191,6 @@ class FrameWriter:
         self.compression_threshold_bytes = 0
         self.frame_bytes_max = FRAME_BYTES_MAX
 
-    @property
-    def uncompressed_bytes_max(self) -> int:
-        """The size up to which a body is sent as it is, without further checks."""
-        if self.compression is Compression.NONE:
-            return self.frame_bytes_max
-        return min(self.frame_bytes_max, self.compression_threshold_bytes - 1)
-
     def frame(self, body: bytes) -> bytes:
         """Return `body` as a frame, compressed if that is due.
 
