@@ -9,15 +9,15 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vaylix_protocol import ErrorCode, RemoteProtocolError
-from vaylix_protocol._compression import HEADERS_MAX, WINDOW_BYTES_MAX, Compressor, Decompressor
+from vaylix_protocol import ErrorCode, RemoteProtocolError, _compression
+from vaylix_protocol._compression import HEADERS_MAX, WINDOW_BYTES_MAX, Compressor
 
 MAGIC = bytes.fromhex("28b52ffd")
 LIMIT = 100_000
 
 
 def decompress(payload: bytes, bytes_max: int = LIMIT) -> bytes:
-    return Decompressor().decompress(payload, bytes_max)
+    return _compression.decompress(payload, bytes_max)
 
 
 def code_of(payload: bytes, bytes_max: int = LIMIT) -> ErrorCode:

@@ -99,31 +99,26 @@ def _compress(body: bytes) -> bytes:
 _REPLIES: Final = ReplyCache(_compress)
 
 
-class Decompressor:
-    """Decompresses payloads."""
+def decompress(payload: bytes, bytes_max: int) -> bytes:
+    """Return the content of `payload`, at most `bytes_max` bytes.
 
-    __slots__ = ()
-
-    def decompress(self, payload: bytes, bytes_max: int) -> bytes:
-        """Return the content of `payload`, at most `bytes_max` bytes.
-
-        Raise RemoteProtocolError: TRN-011 for a broken stream, TRN-017 for more content than that.
-        """
-        try:
-            context = _IDLE_DECOMPRESSORS.pop()
-        except IndexError:
-            context = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX)
-        try:
-            if _fits_in_one_call(payload, bytes_max):
-                try:
-                    # One frame, no extra data. A keyword would double the time of a small one.
-                    return context.decompress(payload, 0, False, False)  # noqa: FBT003
-                except zstandard.ZstdError:
-                    # Several frames, or a broken one; the slow path finds out.
-                    pass
-            return _decompress_strictly(context, payload, bytes_max)
-        finally:
-            _IDLE_DECOMPRESSORS.append(context)
+    Raise RemoteProtocolError: TRN-011 for a broken stream, TRN-017 for more content than that.
+    """
+    try:
+        context = _IDLE_DECOMPRESSORS.pop()
+    except IndexError:
+        context = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX)
+    try:
+        if _fits_in_one_call(payload, bytes_max):
+            try:
+                # One frame, no extra data. A keyword would double the time of a small one.
+                return context.decompress(payload, 0, False, False)  # noqa: FBT003
+            except zstandard.ZstdError:
+                # Several frames, or a broken one; the slow path finds out.
+                pass
+        return _decompress_strictly(context, payload, bytes_max)
+    finally:
+        _IDLE_DECOMPRESSORS.append(context)
 
 
 def _fits_in_one_call(payload: bytes, bytes_max: int) -> bool:

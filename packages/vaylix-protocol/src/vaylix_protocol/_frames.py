@@ -16,7 +16,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from vaylix_protocol._compression import Compressor, Decompressor
+from vaylix_protocol._compression import Compressor, decompress
 from vaylix_protocol._constants import FRAME_BYTES_MAX, Compression
 from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocolError
 
@@ -45,7 +45,6 @@ class FrameReader:
 
     __slots__ = (
         "_buffer",
-        "_decompressor",
         "_expanded_bytes_max",
         "_needed_bytes",
         "failure",
@@ -58,7 +57,6 @@ class FrameReader:
         self._expanded_bytes_max = expanded_bytes_max
         self._buffer = bytearray()
         self._needed_bytes = HEADER_BYTES
-        self._decompressor = Decompressor()
         self.frame_bytes_max = FRAME_BYTES_MAX
         self.failure: RemoteProtocolError | None = None
         self.has_more = False
@@ -75,7 +73,7 @@ class FrameReader:
 
     def decompress(self, payload: bytes) -> bytes:
         """Return the body in a compressed payload; raise RemoteProtocolError TRN-011 or TRN-017."""
-        return self._decompressor.decompress(payload, self.frame_bytes_max)
+        return decompress(payload, self.frame_bytes_max)
 
     def read(self, data: bytes) -> list[bytes]:
         """Return the bodies of the frames that `data` completes, in order.
@@ -156,7 +154,7 @@ class FrameReader:
                     ErrorCode.FRAME_CHECKSUM_MISMATCH, expected=checksum, actual=crc32(body)
                 )
             if mark == _ZSTD_MARK:
-                body = self._decompressor.decompress(body, limit)
+                body = decompress(body, limit)
                 expanded_bytes += len(body)
             append(body)
             position = stop
@@ -196,7 +194,10 @@ class FrameWriter:
 
         Raise LocalProtocolError TRN-006 if the body is too long.
         """
-        self._check_length(len(body))
+        if len(body) > self.frame_bytes_max:
+            raise LocalProtocolError.of(
+                ErrorCode.FRAME_TOO_LARGE, length=len(body), maximum=self.frame_bytes_max
+            )
         payload = self.compress(body)
         if payload is not None:
             return HEADER.pack(_ZSTD_MARK, len(payload), crc32(payload)) + payload
@@ -210,9 +211,3 @@ class FrameWriter:
         # Compressed random bytes are a little longer; a body that fits as it is must not fail for
         # that.
         return payload if payload is not None and len(payload) <= self.frame_bytes_max else None
-
-    def _check_length(self, length: int) -> None:
-        if length > self.frame_bytes_max:
-            raise LocalProtocolError.of(
-                ErrorCode.FRAME_TOO_LARGE, length=length, maximum=self.frame_bytes_max
-            )
