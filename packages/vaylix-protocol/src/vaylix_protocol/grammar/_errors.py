@@ -47,11 +47,6 @@ def bad_option(command: str, option: str) -> CommandError:
     return CommandError.of(ErrorCode.INVALID_OPTION, command=command, option=option)
 
 
-def conflict(command: str, why: Conflict) -> CommandError:
-    """CMD-006 for options that exclude each other."""
-    return CommandError(ErrorCode.CONFLICTING_OPTIONS, why.message(command))
-
-
 def parse_number(field: str, text: str, maximum: int = U64_MAX) -> int:
     """Return the number in `text`; raise CMD-004 if it is none, or beyond `maximum`."""
     if _NUMBER.fullmatch(text):

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from vaylix_protocol._constants import U16_MAX, U64_MAX, SetCondition, TimeUnit
 from vaylix_protocol._primitives import encode_text
 from vaylix_protocol.commands import Add, Expiration, GetEx, Read, ReadPrefix, Scan, Set, ShowAudit
+from vaylix_protocol.errors import CommandError, ErrorCode
 from vaylix_protocol.grammar._errors import (
     Conflict,
     bad_option,
-    conflict,
     parse_number,
     parse_signed,
     wrong_arity,
@@ -33,7 +35,7 @@ class _Options:
     """Iterates over the options of one command from left to right."""
 
     def __init__(self, command: str, tokens: Tokens) -> None:
-        self.command = command
+        self._command = command
         self._tokens = tokens
         self._position = 0
 
@@ -43,110 +45,62 @@ class _Options:
     def pop(self) -> str:
         """Consume the next token as it was typed; CMD-003 if there is none."""
         if not self:
-            raise wrong_arity(USAGE[self.command])
+            raise wrong_arity(USAGE[self._command])
         token = self._tokens[self._position]
         self._position += 1
         return token
-
-    def peek_keyword(self) -> str | None:
-        """Return the next token folded, without consuming it."""
-        return fold(self._tokens[self._position]) if self else None
 
     def pop_expiration(self, keyword: str) -> Expiration:
         """Consume the amount that belongs to EX or PX."""
         unit, field = _UNITS[keyword]
         return Expiration(unit, parse_number(field, self.pop()))
 
-    def conflict(self, why: Conflict) -> Exception:
-        """CMD-006 for this command."""
-        return conflict(self.command, why)
+    def refuse(self, why: Conflict, *, when: bool) -> None:
+        """Raise CMD-006 for this command if the condition holds."""
+        if when:
+            raise CommandError(ErrorCode.CONFLICTING_OPTIONS, why.message(self._command))
 
 
 def parse_set(tokens: Tokens) -> Set:
     """Parse SET with its options."""
     if len(tokens) < 3:
         raise wrong_arity(USAGE["set"])
-    options = _SetOptions(_Options("set", tokens[3:]))
-    options.parse()
-    return Set(
-        encode_text(tokens[1]),
-        encode_text(tokens[2]),
-        options.condition,
-        options.expiration,
-        options.keep_ttl,
-        options.return_previous,
-        options.if_version,
-    )
+    command = Set(encode_text(tokens[1]), encode_text(tokens[2]))
+    options = _Options("set", tokens[3:])
+    while options:
+        command = _with_set_option(command, options)
+    return command
 
 
-class _SetOptions:
-    """The options of a SET that were read so far. Each method below checks one of them."""
-
-    def __init__(self, options: _Options) -> None:
-        self._options = options
-        self.condition = SetCondition.NONE
-        self.expiration: Expiration | None = None
-        self.keep_ttl = False
-        self.return_previous = False
-        self.if_version: int | None = None
-
-    def parse(self) -> None:
-        """Parse all options."""
-        options = self._options
-        while options:
-            typed = options.pop()
-            keyword = fold(typed)
-            if keyword in _CONDITIONS:
-                self._set_condition(_CONDITIONS[keyword])
-            elif keyword == "if":
-                self._set_version(typed)
-            elif keyword in _UNITS:
-                self._set_expiration(keyword)
-            elif keyword == "keepttl":
-                self._set_keep_ttl()
-            elif keyword == "get":
-                self._set_return_previous()
-            else:
-                raise bad_option("set", keyword)
-
-    def _set_condition(self, condition: SetCondition) -> None:
-        if self.condition is not SetCondition.NONE:
-            raise self._options.conflict(Conflict.ONE_CONDITION)
-        if self.if_version is not None:
-            raise self._options.conflict(Conflict.CONDITION_WITH_VERSION)
-        self.condition = condition
-
-    def _set_version(self, typed: str) -> None:
-        options = self._options
-        if options.peek_keyword() != "version":
+def _with_set_option(command: Set, options: _Options) -> Set:
+    """Consume the next option of a SET, and return the command with it."""
+    typed = options.pop()
+    keyword = fold(typed)
+    has_condition = command.condition is not SetCondition.NONE
+    if keyword in _CONDITIONS:
+        options.refuse(Conflict.ONE_CONDITION, when=has_condition)
+        options.refuse(Conflict.CONDITION_WITH_VERSION, when=command.if_version is not None)
+        return replace(command, condition=_CONDITIONS[keyword])
+    if keyword == "if":
+        if not options or fold(options.pop()) != "version":
             raise bad_option("set", typed)
-        options.pop()
-        if self.condition is not SetCondition.NONE:
-            raise options.conflict(Conflict.VERSION_WITH_CONDITION)
+        options.refuse(Conflict.VERSION_WITH_CONDITION, when=has_condition)
         version = parse_number("version", options.pop())
-        if self.if_version is not None:
-            raise options.conflict(Conflict.ONE_VERSION)
-        self.if_version = version
-
-    def _set_expiration(self, keyword: str) -> None:
-        expiration = self._options.pop_expiration(keyword)
-        if self.keep_ttl:
-            raise self._options.conflict(Conflict.EXPIRATION_WITH_KEEPTTL)
-        if self.expiration is not None:
-            raise self._options.conflict(Conflict.ONE_EXPIRATION)
-        self.expiration = expiration
-
-    def _set_keep_ttl(self) -> None:
-        if self.keep_ttl:
-            raise self._options.conflict(Conflict.ONE_KEEPTTL)
-        if self.expiration is not None:
-            raise self._options.conflict(Conflict.KEEPTTL_WITH_EXPIRATION)
-        self.keep_ttl = True
-
-    def _set_return_previous(self) -> None:
-        if self.return_previous:
-            raise self._options.conflict(Conflict.ONE_GET)
-        self.return_previous = True
+        options.refuse(Conflict.ONE_VERSION, when=command.if_version is not None)
+        return replace(command, if_version=version)
+    if keyword in _UNITS:
+        expiration = options.pop_expiration(keyword)
+        options.refuse(Conflict.EXPIRATION_WITH_KEEPTTL, when=command.keep_ttl)
+        options.refuse(Conflict.ONE_EXPIRATION, when=command.expiration is not None)
+        return replace(command, expiration=expiration)
+    if keyword == "keepttl":
+        options.refuse(Conflict.ONE_KEEPTTL, when=command.keep_ttl)
+        options.refuse(Conflict.KEEPTTL_WITH_EXPIRATION, when=command.expiration is not None)
+        return replace(command, keep_ttl=True)
+    if keyword == "get":
+        options.refuse(Conflict.ONE_GET, when=command.return_previous)
+        return replace(command, return_previous=True)
+    raise bad_option("set", keyword)
 
 
 def parse_getex(tokens: Tokens) -> GetEx:
@@ -159,12 +113,10 @@ def parse_getex(tokens: Tokens) -> GetEx:
     while options:
         keyword = fold(options.pop())
         if keyword == "persist":
-            if persist:
-                raise options.conflict(Conflict.ONE_PERSIST)
+            options.refuse(Conflict.ONE_PERSIST, when=persist)
             persist = True
         elif keyword in _UNITS:
-            if persist:
-                raise options.conflict(Conflict.PERSIST_WITH_EXPIRATION)
+            options.refuse(Conflict.PERSIST_WITH_EXPIRATION, when=persist)
             expiration = options.pop_expiration(keyword)
         else:
             raise bad_option("getex", keyword)
@@ -218,12 +170,10 @@ def parse_scan(tokens: Tokens) -> Scan:
     while options:
         keyword = fold(options.pop())
         if keyword == "match":
-            if pattern is not None:
-                raise options.conflict(Conflict.ONE_MATCH)
+            options.refuse(Conflict.ONE_MATCH, when=pattern is not None)
             pattern = options.pop()
         elif keyword == "count":
-            if count is not None:
-                raise options.conflict(Conflict.ONE_COUNT)
+            options.refuse(Conflict.ONE_COUNT, when=count is not None)
             count = parse_number("count", options.pop(), U16_MAX)
         else:
             raise bad_option("scan", keyword)
