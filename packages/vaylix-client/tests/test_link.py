@@ -10,7 +10,6 @@ from vaylix_client import connect
 from vaylix_client._aio.link import Link
 from vaylix_client._base.settings import Settings
 from vaylix_client._connection.session import Cause
-from vaylix_client._connection.wire import new_connection, new_request_ids
 from vaylix_client.testing import ToyServer
 from vaylix_protocol import ClientHello, Connection, ConnectionSettings, Get, Request, Role, Value
 
@@ -37,7 +36,7 @@ class RecordingTransport(asyncio.Transport):
 
 def _ready_link() -> tuple[Link, RecordingTransport, Connection]:
     settings = Settings(call_timeout_seconds=None)
-    link = Link(settings, new_connection(settings), new_request_ids())
+    link = Link(settings)
     transport = RecordingTransport()
     link.connection_made(transport)
     server = Connection(Role.SERVER, ConnectionSettings())

@@ -45,7 +45,9 @@ class Peer:
     """A session and the server's end of it, wired together by hand."""
 
     def __init__(self) -> None:
-        self.session: Session[str] = Session(new_connection(Settings()), request_ids(0, seed=0))
+        self.session: Session[str] = Session(
+            new_connection(Settings()), request_ids(0, seed=0), lambda: 0.0
+        )
         self.server = Connection(Role.SERVER, ConnectionSettings())
         for event in self.server.receive_data(self.session.hello()):
             assert isinstance(event, ClientHello)
@@ -293,7 +295,7 @@ def test_no_interleaving_shifts_a_reply(steps: list[str], choices: list[int]) ->
 
 
 def test_a_rejection_is_reported_in_the_words_of_the_server() -> None:
-    session: Session[str] = Session(new_connection(Settings()), request_ids(0, seed=0))
+    session: Session[str] = Session(new_connection(Settings()), request_ids(0, seed=0), lambda: 0.0)
     server = Connection(Role.SERVER, ConnectionSettings())
     server.receive_data(session.hello())
     session.receive_data(server.reject(error_reply(ErrorCode.CONNECTION_SLOTS_CLOSED)))
@@ -315,7 +317,7 @@ def test_a_rejection_without_a_reason_is_trn_014() -> None:
 
 
 def test_nothing_is_sent_before_the_hello() -> None:
-    session: Session[str] = Session(new_connection(Settings()), request_ids(0, seed=0))
+    session: Session[str] = Session(new_connection(Settings()), request_ids(0, seed=0), lambda: 0.0)
     session.submit("a", Get(b"a"), reads_only=True)
     with pytest.raises(AssertionError, match="before the hello"):
         session.pop_output(1)
