@@ -18,18 +18,17 @@ import asyncio
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
+import msgspec
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_client.errors import ClientError
 
 
-class _Waiter:
-    __slots__ = ("admitted", "is_owner")
-
-    def __init__(self, admitted: asyncio.Future[None], *, is_owner: bool) -> None:
-        self.admitted = admitted
-        self.is_owner = is_owner
+class _Waiter(msgspec.Struct, eq=False):
+    admitted: asyncio.Future[None]
+    is_owner: bool
 
 
 class Gate:
