@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
 from vaylix_client._aio import timeouts
+from vaylix_client._aio.lock_keeper import LockKeeper
 from vaylix_client._base.arguments import value_bytes
+from vaylix_client._connection.steps import Steps
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks import nesting
 from vaylix_client._locks.lock_base import LockBase
 from vaylix_client._locks.lock_steps import Acquisition, abandon, change_value, release, renew
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
     from types import TracebackType
 
-    from vaylix_client._aio.lock_keeper import LockKeeper
-    from vaylix_client._base.arguments import Key, Lifetime, Value
-    from vaylix_client._connection.steps import Runtime, Steps
+    from vaylix_client._base.arguments import Value
     from vaylix_client._locks.lease import Lease
 
 
@@ -36,7 +36,7 @@ class _LostEvent(asyncio.Event):
         return super().is_set()
 
 
-class Lock(LockBase):
+class Lock(LockBase[Callable[[Steps[None]], Coroutine[None, None, None]], LockKeeper]):
     """A lock that renews itself: `async with client.lock(name) as lock:`.
 
     Entering the block calls `acquire`. Leaving it releases the lock, and raises `LockLostError` if
@@ -50,23 +50,7 @@ class Lock(LockBase):
     renewed.
     """
 
-    def __init__(
-        self,
-        run: Callable[[Steps[None]], Coroutine[None, None, None]],
-        runtime: Runtime,
-        keeper: LockKeeper,
-        *,
-        name: Key,
-        ttl: Lifetime,
-        wait: Lifetime | None,
-        value: Value,
-        identify: bool = False,
-    ) -> None:
-        super().__init__(name, ttl, wait, value, identify=identify)
-        self._run = run
-        self._runtime = runtime
-        self._keeper = keeper
-        self._lost: _LostEvent
+    _lost: _LostEvent
 
     @property
     def lost(self) -> asyncio.Event:

@@ -6,7 +6,7 @@ import os
 import socket
 from datetime import timedelta
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from vaylix_client._base.arguments import lifetime_ms, to_bytes, value_bytes
 from vaylix_client._item import HOLDER_FORMAT
@@ -18,6 +18,7 @@ from vaylix_protocol.consul_keys import TICKET_MARK
 
 if TYPE_CHECKING:
     from vaylix_client._base.arguments import Key, Lifetime, Value
+    from vaylix_client._connection.steps import Runtime
 
 
 DEFAULT_TTL_SECONDS: Final = 15
@@ -25,12 +26,31 @@ TTL_SECONDS_MIN: Final = 0.1
 TTL_SECONDS_MAX: Final = 1_000_000
 
 
-class LockBase:
-    """The arguments of a lock, and its latest lease. One holder at a time may use it."""
+RunT = TypeVar("RunT")
+KeeperT = TypeVar("KeeperT")
+
+
+class LockBase(Generic[RunT, KeeperT]):
+    """The arguments of a lock, and its latest lease. One holder at a time may use it.
+
+    Its client gives it `run`, which executes steps, and the `keeper` that renews it.
+    """
 
     def __init__(
-        self, name: Key, ttl: Lifetime, wait: Lifetime | None, value: Value, *, identify: bool
+        self,
+        run: RunT,
+        runtime: Runtime,
+        keeper: KeeperT,
+        *,
+        name: Key,
+        ttl: Lifetime,
+        wait: Lifetime | None,
+        value: Value,
+        identify: bool,
     ) -> None:
+        self._run = run
+        self._runtime = runtime
+        self._keeper = keeper
         self._key = to_bytes(name)
         self._value = value_bytes(value)
         self._names_process = identify and not self._value

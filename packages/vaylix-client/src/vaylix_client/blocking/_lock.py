@@ -4,25 +4,24 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_client._base.arguments import value_bytes
+from vaylix_client._connection.steps import Steps
 from vaylix_client._locks import lock_clock as clock
 from vaylix_client._locks import nesting
 from vaylix_client._locks.lock_base import LockBase
 from vaylix_client._locks.lock_steps import Acquisition, abandon, change_value, release, renew
-from vaylix_client.blocking._lock_keeper import current_caller
+from vaylix_client.blocking._lock_keeper import LockKeeper, current_caller
 from vaylix_client.blocking._semaphore import Waiter
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from types import TracebackType
 
-    from vaylix_client._base.arguments import Key, Lifetime, Value
-    from vaylix_client._connection.steps import Runtime, Steps
+    from vaylix_client._base.arguments import Value
     from vaylix_client._locks.lease import Lease
-    from vaylix_client.blocking._lock_keeper import LockKeeper
 
 
 # Timeouts do not count a suspend, so the clock is read at least this often.
@@ -49,7 +48,7 @@ class _LostEvent(threading.Event):
         return self.is_set()
 
 
-class Lock(LockBase):
+class Lock(LockBase[Callable[[Steps[None]], None], LockKeeper]):
     """A lock that a thread renews: `with client.lock(name) as lock:`.
 
     Entering the block calls `acquire`. Leaving it releases the lock, and raises `LockLostError` if
@@ -63,23 +62,7 @@ class Lock(LockBase):
     held neither renews nor releases it.
     """
 
-    def __init__(
-        self,
-        run: Callable[[Steps[None]], None],
-        runtime: Runtime,
-        keeper: LockKeeper,
-        *,
-        name: Key,
-        ttl: Lifetime,
-        wait: Lifetime | None,
-        value: Value,
-        identify: bool = False,
-    ) -> None:
-        super().__init__(name, ttl, wait, value, identify=identify)
-        self._run = run
-        self._runtime = runtime
-        self._keeper = keeper
-        self._lost: _LostEvent
+    _lost: _LostEvent
 
     @property
     def lost(self) -> threading.Event:
