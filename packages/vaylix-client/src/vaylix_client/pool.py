@@ -13,8 +13,6 @@ from vaylix_client._aio import timeouts
 from vaylix_client._aio.lock_keeper import LockKeeper
 from vaylix_client._base.forks import check_fork, watch_forks
 from vaylix_client._base.settings import ConnectOptions, resolve
-from vaylix_client._commands.atomic import OnceCall
-from vaylix_client._commands.writes import exactly_once
 from vaylix_client._connection.route import Route
 from vaylix_client._connection.session import Cause, time_limit
 from vaylix_client.aio import AsyncCommands, Client, Pipeline, Transaction
@@ -137,14 +135,6 @@ class Pool(AsyncCommands):
                 await self._checkin(client)
         finally:
             slots.release()
-
-    async def execute(self, call: Call[T]) -> T:
-        """Execute a call on a borrowed connection."""
-        if isinstance(call, OnceCall):
-            # Each attempt borrows anew, so the wait for a connection counts towards its timeout.
-            return await self._run(exactly_once(self._runtime(), call))
-        async with self.acquire() as client:
-            return await client.execute(call)
 
     async def _execute_until(self, call: Call[T], deadline: float) -> T:
         async with self._borrow(deadline) as client:

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Self, TypeVar
 
 from vaylix_client._base.forks import check_fork
 from vaylix_client._base.settings import ConnectOptions, resolve
-from vaylix_client._commands.atomic import OnceCall
-from vaylix_client._commands.writes import exactly_once
 from vaylix_client._connection.route import Route
 from vaylix_client._connection.session import Cause, time_limit
 from vaylix_client.blocking._client import BlockingCommands, Client, Pipeline, Transaction
@@ -93,14 +91,6 @@ class Pool(BlockingCommands):
         finally:
             waiter.is_over = True
             self._semaphore.wake()
-
-    def execute(self, call: Call[T]) -> T:
-        """Execute a call on a borrowed connection."""
-        if isinstance(call, OnceCall):
-            # Each attempt borrows anew, so the wait for a connection counts towards its timeout.
-            result: T = self._run(exactly_once(self._runtime(), call))
-            return result
-        return self._lend(lambda client: client.execute(call))
 
     def _execute_until(self, call: Call[T], deadline: float) -> T:
         return self._lend(lambda client: client._execute_until(call, deadline), deadline)  # noqa: SLF001
