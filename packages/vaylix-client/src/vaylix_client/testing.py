@@ -222,7 +222,8 @@ class _ToySession(asyncio.Protocol):
     def __init__(self, server: ToyServer) -> None:
         self._server = server
         self._connection = Connection(Role.SERVER, ConnectionSettings())
-        self._transport: asyncio.Transport | None = None
+        # Set before the server or the event loop calls any other method.
+        self._transport: asyncio.Transport
         self._is_authenticated = server.socket_path is not None
         self._queue: list[Command] | None = None
         self._held: list[bytes] = []
@@ -241,23 +242,20 @@ class _ToySession(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close at once."""
-        if self._transport is not None:
-            self._transport.abort()
+        self._transport.abort()
 
     def pause_reading(self) -> None:
         """Read nothing until `resume_reading`, so that the client's output piles up."""
-        if self._transport is not None:
-            self._transport.pause_reading()
+        self._transport.pause_reading()
 
     def resume_reading(self) -> None:
         """Read again."""
-        if self._transport is not None:
-            self._transport.resume_reading()
+        self._transport.resume_reading()
 
     def release(self) -> None:
         """Send what was held back."""
         held, self._held = self._held, []
-        if held and self._transport is not None:
+        if held:
             self._transport.write(b"".join(held))
 
     def end_wait_if_changed(self) -> None:
@@ -272,7 +270,6 @@ class _ToySession(asyncio.Protocol):
         )
 
     def _end_wait(self) -> None:
-        assert self._transport is not None
         waiting, self._waiting = self._waiting, None
         if waiting is not None:
             request_id, command, timer = waiting
@@ -287,7 +284,6 @@ class _ToySession(asyncio.Protocol):
             self._handle_events(self._connection.receive_data(b""))
 
     def _handle_events(self, events: list[Event]) -> None:
-        assert self._transport is not None
         for event in events:
             if self._transport.is_closing():
                 return
@@ -299,7 +295,6 @@ class _ToySession(asyncio.Protocol):
                 self._transport.close()
 
     def _serve(self, request: Request) -> None:
-        assert self._transport is not None
         self._end_wait()
         if self._transport.is_closing():
             return
@@ -320,7 +315,6 @@ class _ToySession(asyncio.Protocol):
                 self._server.wake()
 
     def _reply(self, request_id: bytes, command: Command) -> None:
-        assert self._transport is not None
         fault = self._server.faults.get(type(command))
         answer = self._connection.send_reply(
             bytes(16) if fault is Fault.WRONG_ID else request_id, self._answer(command)
@@ -336,7 +330,6 @@ class _ToySession(asyncio.Protocol):
             self._send(answer)
 
     def _send(self, answer: bytes) -> None:
-        assert self._transport is not None
         if self._held:
             # Replies keep the order of their requests.
             self._held.append(answer)
