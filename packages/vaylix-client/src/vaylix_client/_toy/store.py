@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from copy import copy
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import (
@@ -57,7 +58,6 @@ from vaylix_protocol import (
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from typing import Self
 
     from vaylix_protocol import AtomicResult
 
@@ -81,17 +81,6 @@ class ToyStore:
         self.revision = 1
         self.now_ms = 1_000_000
 
-    def copy(self) -> Self:
-        """Return an independent copy."""
-        other = type(self)()
-        other.values = dict(self.values)
-        other.versions = dict(self.versions)
-        other.expiries = dict(self.expiries)
-        other.revisions = dict(self.revisions)
-        other.records = dict(self.records)
-        other.revision, other.now_ms = self.revision, self.now_ms
-        return other
-
     def apply(self, command: Command) -> Reply:
         """Execute a command. It must be one of `DATA_COMMANDS`."""
         self.revision += 1
@@ -99,13 +88,13 @@ class ToyStore:
 
     def apply_all(self, commands: Iterable[Command | ExpireMs]) -> tuple[Reply, ...] | ErrorReply:
         """Execute commands with one revision; change nothing if one of them fails."""
-        before = self.copy()
+        before = {name: copy(value) for name, value in vars(self).items()}
         self.revision += 1
         results: list[Reply] = []
         for command in commands:
             reply = self._apply(command)
             if isinstance(reply, ErrorReply):
-                vars(self).update(vars(before))
+                vars(self).update(before)
                 return reply
             results.append(reply)
         return tuple(results)
