@@ -3,6 +3,7 @@
 import io
 
 import pytest
+from prompt_toolkit.application import create_app_session
 from prompt_toolkit.input import create_pipe_input
 from prompt_toolkit.output import DummyOutput
 
@@ -53,7 +54,8 @@ def session(server, tmp_path):
         settings = shell_settings(Flags(port=server.port), {}, read_contexts)
         with create_pipe_input() as keyboard:
             person = Person(keyboard, f"{answer}exit\r")
-            editor = Editor(tmp_path / "history", terminal_input=keyboard, terminal_output=person)
+            with create_app_session(input=keyboard, output=person):
+                editor = Editor(tmp_path / "history")
             keyboard.send_text(typed)
             assert run_shell(settings, editor, Screen(io.StringIO())) == 0
         return person.seen

@@ -39,8 +39,6 @@ if TYPE_CHECKING:
 
     from prompt_toolkit.document import Document
     from prompt_toolkit.formatted_text import StyleAndTextTuples
-    from prompt_toolkit.input import Input
-    from prompt_toolkit.output import Output
 
 
 _STYLE = Style.from_dict(
@@ -93,8 +91,7 @@ class DiscreetHistory(InMemoryHistory):
 class Editor:
     """Lines typed at a prompt, with a history that is saved at a normal end.
 
-    The prompt begins with `name`. `history_file`, `terminal_input` and `terminal_output` are for
-    tests.
+    The prompt begins with `name`. `history_file` is for tests.
     """
 
     is_interactive = True
@@ -102,13 +99,7 @@ class Editor:
     connects_late = False
 
     def __init__(
-        self,
-        history_file: Path | None = None,
-        *,
-        name: str = "vaylix",
-        is_critical: bool = False,
-        terminal_input: Input | None = None,
-        terminal_output: Output | None = None,
+        self, history_file: Path | None = None, *, name: str = "vaylix", is_critical: bool = False
     ) -> None:
         self._history_file = history_file
         self._history = DiscreetHistory()
@@ -121,8 +112,6 @@ class Editor:
             lexer=PhraseLexer(),
             style=_STYLE,
             input_processors=[AfterInput(_hint, style="class:hint")],
-            input=terminal_input,
-            output=terminal_output,
         )
 
     def start(self) -> str | None:
