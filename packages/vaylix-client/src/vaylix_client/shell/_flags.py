@@ -24,11 +24,6 @@ if TYPE_CHECKING:
     from vaylix_client.contexts import Context, Contexts
 
 
-# The published client waits as long as it takes for a reply; a snapshot may take minutes. Only a
-# server that cannot be reached is given up.
-_CALL_TIMEOUT_SECONDS = None
-
-
 class Flags(msgspec.Struct, frozen=True, kw_only=True):
     """The flags as they were typed; `None` and false mean "not given"."""
 
@@ -88,16 +83,15 @@ def shell_settings(
     from_url = flags.url is not None
     merged = [merge(url, options, from_url=from_url) for url in urls]
     connections = [
-        replace(one, host=host, port=port, other_hosts=())
+        # The published client waits as long as it takes for a reply; a snapshot may take minutes.
+        # Only a server that cannot be reached is given up.
+        replace(one, host=host, port=port, other_hosts=(), call_timeout_seconds=None, kinds=True)
         for one in merged
         for host, port in ((one.host, one.port), *one.other_hosts)
     ]
     output = first.output or flags.output
     return ShellSettings(
-        connections=tuple(
-            replace(one, call_timeout_seconds=_CALL_TIMEOUT_SECONDS, kinds=True)
-            for one in connections
-        ),
+        connections=tuple(connections),
         output=None if output is None else OutputMode(output),
         names_user=bool(options.get("user") or first.user),
         has_password=not merged[0].is_default_password,
@@ -135,15 +129,12 @@ def _options(flags: Flags) -> ConnectOptions:
     options: ConnectOptions = {
         "ssl": flags.ssl,
         "authenticate": not flags.disable_auth,
+        "recover": not flags.disable_recovery,
+        # An empty path leaves the choice to the URL.
+        "ca_cert": flags.tls_ca_cert or "",
+        "client_cert": flags.tls_client_cert or "",
+        "client_key": flags.tls_client_key or "",
     }
     if flags.disable_compression:
         options["compression"] = False
-    if flags.disable_recovery:
-        options["recover"] = False
-    if flags.tls_ca_cert is not None:
-        options["ca_cert"] = flags.tls_ca_cert
-    if flags.tls_client_cert is not None:
-        options["client_cert"] = flags.tls_client_cert
-    if flags.tls_client_key is not None:
-        options["client_key"] = flags.tls_client_key
     return options
