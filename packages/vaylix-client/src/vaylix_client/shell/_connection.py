@@ -95,7 +95,10 @@ class ShellConnection:
         self._settings = settings
         self._screen = screen
         self._ask = None if settings.has_password else ask
-        self._link: SocketLink | None = None
+        # Set by `open`, which precedes all use but `close`.
+        self._link: SocketLink
+        self.is_made = False
+        """Whether there is a connection, or was."""
         self._node = settings.connections[0]
         self._route = Route(self._node)
         self._route.nodes = list(settings.connections)
@@ -115,14 +118,8 @@ class ShellConnection:
         self.address = ""
         """Where the connection leads, or led."""
 
-    @property
-    def is_made(self) -> bool:
-        """Whether there is a connection, or was."""
-        return self._link is not None
-
     def is_lost(self) -> bool:
         """Whether the connection has ended. Polls the socket."""
-        assert self._link is not None, "never connected"
         self._link.poll()
         return not self._link.is_usable
 
@@ -137,8 +134,9 @@ class ShellConnection:
 
     def open(self) -> None:
         """Connect to the first server that accepts. Raise the error that tells most."""
-        is_first, self._is_left = self._link is None, False
+        is_first, self._is_left = not self.is_made, False
         self._link, self._node = self._dial_any()
+        self.is_made = True
         self._screen.log("client.startup", "connection established")
         self.address = self._node.address
         self._next_check, self._queued, self._is_pinned = 0.0, None, False
@@ -189,14 +187,14 @@ class ShellConnection:
             # The next connection must not repeat a password: failures lock the user out.
             if not isinstance(self._login[1], TokenFile):
                 self._login = None
-        elif self._link is not None and self._link.recovers:
+        elif self._link.recovers:
             # Now, since the node may hang before the first command.
             self._status_of_node()
         return reply
 
     def _send_login(self) -> Reply:
         assert self._login is not None
-        asks = self._link is not None and self._link.tries_certificate(self._login)
+        asks = self._link.tries_certificate(self._login)
         if asks and is_logged_in(self._login, self.exchange(WhoAmI())):
             return Ok()
         if self._ask is not None and self._settings.names_user:
@@ -211,7 +209,6 @@ class ShellConnection:
 
     def _log_in_elsewhere(self, doubt: ErrorReply) -> Reply:
         """Move to a node that accepts the login, or return the refusal that stands."""
-        assert self._link is not None, "not connected"
         left = self._link
         if refusals.is_login_in_doubt(doubt.message):
             self._route.logins.in_doubt.add(self.address)
@@ -224,7 +221,6 @@ class ShellConnection:
         return Ok()
 
     def _note_login(self, login: Credentials, accepted: Auth) -> None:
-        assert self._link is not None, "not connected"
         self._is_default_password &= login == self._login
         self._login, self._ask, self._has_logged_in = login, None, True
         self._link.note_login(login)
@@ -253,7 +249,6 @@ class ShellConnection:
         return reply
 
     def _exchange(self, command: Command) -> Reply:
-        assert self._link is not None, "not connected"
         if self._is_left and not self._link.is_usable:
             self.open()
             self.log_in()
@@ -289,7 +284,6 @@ class ShellConnection:
 
     def _leave_standalone_server(self) -> None:
         """With several hosts, replace a server that lacks their keys, or raise its refusal."""
-        assert self._link is not None, "not connected"
         if self._link.is_checked or self._route.is_single or self._queued is not None:
             return
         if self._status_of_node().is_alone and not self._link.is_checked:
@@ -298,7 +292,6 @@ class ShellConnection:
 
     def _must_leave(self, command: Command, refusal: ErrorReply) -> bool:
         """Return whether the next command dials again, which would lose a transaction or a pin."""
-        assert self._link is not None, "not connected"
         if self._is_pinned or self._queued is not None or isinstance(command, Auth):
             return False
         error = server_error(refusal)
@@ -357,7 +350,6 @@ class ShellConnection:
         syntax = command.spec.syntax
         if syntax is not None and syntax.name.startswith(_ABOUT_ONE_NODE):
             self._next_check, self._is_pinned = inf, True
-        assert self._link is not None, "not connected"
         # If the certificate has expired, the command is not sent here, and so it can fail over.
         if not self._is_pinned and self._link.may_move() and not self.is_lost():
             self._adopt(renewed(self._link, self._route, self._login))
@@ -460,7 +452,6 @@ class ShellConnection:
     def _status_of_node(self) -> NodeStatus:
         health = self.exchange(Health())
         status = NodeStatus.of(health)
-        assert self._link is not None
         self._link.note_health(health)
         if isinstance(health, Entries):
             self._link.is_checked = self._route.has_keys_of_all(self.address, status)
@@ -474,7 +465,7 @@ class ShellConnection:
 
     def close(self) -> None:
         """Close the connection."""
-        if self._link is not None:
+        if self.is_made:
             self._link.abort(Cause.io_error("session ended"))
 
     def _ask_for_password(self, ask: Callable[[str], str]) -> None:
