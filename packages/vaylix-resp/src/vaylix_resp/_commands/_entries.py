@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol import ErrorCode
 from vaylix_protocol.hashes import KIND
 from vaylix_resp._commands._hash import Hash, hash_of
 from vaylix_resp._wire.values import WRONG_TYPE, Error, error_of
@@ -148,12 +148,11 @@ class Entries:
     def check_size(self, value_bytes: int, kind: int = 0) -> None:
         """Raise `Error` if a value of this size may not be stored."""
         if value_bytes > self.value_bytes_max:
-            code = ErrorCode.QUOTA_EXCEEDED
             why = (
                 f"{TYPE_NAMES[kind]} exceeds maximum allowed size: it would have {value_bytes} "
                 f"bytes, and may have {self.value_bytes_max}; raise --max-value-bytes"
             )
-            raise error_of(ErrorReply(code.code, code.title, why))
+            raise error_of(ErrorCode.QUOTA_EXCEEDED.reply(why))
 
     def _replace(self, key: bytes, entry: Entry | None) -> None:
         if key in self.changed and (previous := self.current[key]) is not None:

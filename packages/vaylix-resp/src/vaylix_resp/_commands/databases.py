@@ -107,7 +107,7 @@ def _key_positions(name: bytes, arguments: list[bytes]) -> slice:
     command = COMMANDS.get(name)
     if command is not None:
         end = None if command.last_key < 0 else command.last_key + 1
-        return slice(command.first_key, end, command.key_step)
+        return slice(1, end, command.key_step)
     if name == b"WATCH":
         return slice(1, None)
     # A script with any other number of keys is refused.

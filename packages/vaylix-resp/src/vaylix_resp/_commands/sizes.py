@@ -39,8 +39,7 @@ def check_argument_count(arguments: Sequence[bytes], count_max: int) -> None:
     """Raise `Error` for too many arguments; the parser has not kept them all."""
     if len(arguments) > count_max:
         why = f"a command may have {count_max} arguments; send less, or raise --max-keys-per-batch"
-        code = ErrorCode.QUOTA_EXCEEDED
-        raise error_of(ErrorReply(code.code, code.title, why))
+        raise error_of(over_quota(why))
 
 
 def payload_bytes(arguments: list[bytes]) -> int:
@@ -53,7 +52,7 @@ def payload_bytes(arguments: list[bytes]) -> int:
 
 def over_quota(message: str) -> ErrorReply:
     """Return the refusal of something that is too large."""
-    return ErrorReply(ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.QUOTA_EXCEEDED.title, message)
+    return ErrorCode.QUOTA_EXCEEDED.reply(message)
 
 
 def too_large(what: str, count: int, limit: int, flag: str) -> ErrorReply:

@@ -172,7 +172,7 @@ class Transaction:
                 f"Command '{name.decode().lower()}' not allowed inside a transaction, which works "
                 "on named keys; send it outside of MULTI"
             )
-            raise error_of(ErrorReply(ErrorCode.ENG_017.code, ErrorCode.ENG_017.title, why))
+            raise error_of(ErrorCode.UNSUPPORTED_IN_TRANSACTION.reply(why))
         command = find_command(arguments)
         return self._step_of(arguments) if command is None else Call(command, arguments)
 

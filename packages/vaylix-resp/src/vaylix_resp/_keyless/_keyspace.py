@@ -10,7 +10,7 @@ from vaylix_protocol.port_commands import Stat
 from vaylix_resp._commands import TYPE_NAMES, parse_cursor, parse_integer, plain
 from vaylix_resp._commands.databases import PREFIXES, client_key, database_of, stored_key
 from vaylix_resp._commands.patterns import Pattern, checked_pattern
-from vaylix_resp._commands.sizes import too_large
+from vaylix_resp._commands.sizes import over_quota, too_large
 from vaylix_resp._direct.outstanding import CLEAR_SOLE_DATABASE
 from vaylix_resp._direct.translation import value_of
 from vaylix_resp._keyless._model import quoted
@@ -88,9 +88,8 @@ def keys(connection: Connection, arguments: list[bytes]) -> Exchange:
         found += page
         size += sum(map(len, page)) + 8 * len(page)
         if size > KEYS_REPLY_BYTES_MAX:
-            code = vtp.ErrorCode.QUOTA_EXCEEDED
             why = f"the keys take more than {KEYS_REPLY_BYTES_MAX} bytes; use SCAN"
-            raise error_of(vtp.ErrorReply(code.code, code.title, why))
+            raise error_of(over_quota(why))
         if not cursor:
             return found
 
@@ -244,6 +243,5 @@ def _require(connection: Connection, permission: str, name: str) -> None:
     """Raise NOPERM unless the user holds a permission on the whole selected database."""
     prefix = PREFIXES[connection.database]
     if not connection.status.permits(connection.client, permission, prefix):
-        code = vtp.ErrorCode.PERMISSION_DENIED
         why = f"permission denied; {name} needs {permission} on {prefix.decode()}*"
-        raise error_of(vtp.ErrorReply(code.code, code.title, why))
+        raise error_of(vtp.ErrorCode.PERMISSION_DENIED.reply(why))

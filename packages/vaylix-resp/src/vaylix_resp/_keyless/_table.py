@@ -113,7 +113,7 @@ def _information(command: DataCommand | KeylessCommand) -> Value:
         # Its second key is the destination that `with_stored_keys` makes of the database.
         positions = [1, 1, 1]
     elif isinstance(command, DataCommand):
-        positions = [command.first_key, command.last_key, command.key_step]
+        positions = [1, command.last_key, command.key_step]
     elif command.name == "WATCH":
         positions = [1, -1, 1]
     flags: list[Value] = [Status(flag) for flag in command.flags]
