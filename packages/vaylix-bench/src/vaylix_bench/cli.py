@@ -12,7 +12,6 @@ import sys
 import tempfile
 import time
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -38,24 +37,15 @@ _EXIT_INTERRUPTED: Final = 130
 _EXIT_TERMINATED: Final = 143
 
 
-@dataclass(frozen=True, slots=True)
-class _Preset:
-    """Sizes that belong to a profile."""
-
-    workload: Workload
-    connections: int
-    keyspace: int
-    value_size: int
-    seed_keys: int
-
-
+_SIZE_NAMES: Final = ("connections", "keyspace", "value_size", "seed_keys")
 _PRESETS: Final = {
-    "baseline-single-node": _Preset(Workload.MIXED, 64, 25_000, 512, 8192),
-    "baseline-quorum": _Preset(Workload.SET, 32, 10_000, 256, 4096),
-    "transaction-flow": _Preset(Workload.TRANSACTION_FLOW, 16, 10_000, 256, 0),
-    "backup-restore": _Preset(Workload.BACKUP_RESTORE, 1, 1000, 256, 128),
-    "auth-rbac-churn": _Preset(Workload.AUTH_RBAC_CHURN, 4, 10_000, 64, 0),
-    "quorum-write-cost": _Preset(Workload.QUORUM_WRITE_COST, 32, 10_000, 256, 0),
+    # The workload, and the sizes in the order of `_SIZE_NAMES`.
+    "baseline-single-node": (Workload.MIXED, (64, 25_000, 512, 8192)),
+    "baseline-quorum": (Workload.SET, (32, 10_000, 256, 4096)),
+    "transaction-flow": (Workload.TRANSACTION_FLOW, (16, 10_000, 256, 0)),
+    "backup-restore": (Workload.BACKUP_RESTORE, (1, 1000, 256, 128)),
+    "auth-rbac-churn": (Workload.AUTH_RBAC_CHURN, (4, 10_000, 64, 0)),
+    "quorum-write-cost": (Workload.QUORUM_WRITE_COST, (32, 10_000, 256, 0)),
 }
 
 
@@ -139,7 +129,7 @@ def _with(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
 @_with(*_TARGET, _WORKLOAD, *_SIZES, *_ALWAYS)
 def _run(workload: str, **given: Any) -> None:
     """Run a custom workload against a server."""
-    _measure(_plan("custom", Workload(workload), None, given), _target(given), given)
+    _measure(_plan("custom", Workload(workload), (), given), _target(given), given)
 
 
 @main.command("example-certs")
@@ -155,16 +145,16 @@ def _example_certs(out_dir: Path) -> None:
     _emit(*report.as_json().split("\n"))
 
 
-def _add_profile(name: str, preset: _Preset) -> None:
+def _add_profile(name: str, usual: Workload, preset: tuple[int, ...]) -> None:
     """Add the command of a profile, and its variant with managed servers."""
     # Baselines are compared between versions.
     sizes = () if name.startswith("baseline-") else _SIZES
-    note = f"\n\n{WITHOUT_RESTORE}." if preset.workload is Workload.BACKUP_RESTORE else ""
+    note = f"\n\n{WITHOUT_RESTORE}." if usual is Workload.BACKUP_RESTORE else ""
 
-    @main.command(name, help=f"Run the workload `{preset.workload}` against a server.{note}")
+    @main.command(name, help=f"Run the workload `{usual}` against a server.{note}")
     @_with(*_TARGET, *sizes, *_ALWAYS)
     def on_target(**given: Any) -> None:
-        _measure(_plan(name, preset.workload, preset, given), _target(given), given)
+        _measure(_plan(name, usual, preset, given), _target(given), given)
 
     managed = f"managed-{name.removeprefix('baseline-')}"
     takes_workload = managed == "managed-single-node"
@@ -175,7 +165,7 @@ def _add_profile(name: str, preset: _Preset) -> None:
     def on_managed(workload: str | None = None, **given: Any) -> None:
         if given["mtls"] and not given["tls"]:
             raise click.UsageError("--mtls needs --tls")
-        chosen = preset.workload if workload is None else Workload(workload)
+        chosen = usual if workload is None else Workload(workload)
         plan = _plan(managed, chosen, preset, given)
         is_quorum = "quorum" in managed
         stamp = f"vaylix-bench-{'quorum' if is_quorum else 'single-node'}-{time.time_ns()}"
@@ -197,23 +187,12 @@ def _add_profile(name: str, preset: _Preset) -> None:
 
 
 for _name, _preset in _PRESETS.items():
-    _add_profile(_name, _preset)
+    _add_profile(_name, *_preset)
 
 
-def _plan(profile: str, workload: Workload, preset: _Preset | None, given: dict[str, Any]) -> Plan:
-    sizes = {
-        name: given[name]
-        for name in ("connections", "keyspace", "value_size", "seed_keys")
-        if given.get(name) is not None
-    }
-    if preset is not None:
-        fixed = {
-            name: getattr(preset, name)
-            for name in Plan.__dataclass_fields__
-            if hasattr(preset, name)
-        }
-        sizes = {**fixed, **sizes}
-        del sizes["workload"]
+def _plan(profile: str, workload: Workload, preset: tuple[int, ...], given: dict[str, Any]) -> Plan:
+    sizes = dict(zip(_SIZE_NAMES, preset, strict=False))
+    sizes |= {name: given[name] for name in _SIZE_NAMES if given.get(name) is not None}
     depth = given.get("pipeline_depth")
     try:
         return Plan(
