@@ -71,14 +71,12 @@ class LoadConnection(asyncio.Protocol):
         self._record_replies(answered.replies)
 
     def _continue_handshake(self, data: bytes) -> None:
+        assert self._transport is not None
         try:
-            if self.wire.is_welcome(data):
+            if self.wire.is_welcome(data, self._transport.write):
                 self.is_ready.set_result(None)
         except ConnectionError as error:
             self._fail_handshake(error)
-        else:
-            assert self._transport is not None
-            self._transport.write(self.wire.take_to_send())
 
     def _fail_handshake(self, error: Exception) -> None:
         is_plaintext = self._target.tls is None and self._target.socket_path is None

@@ -27,7 +27,7 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from vaylix_protocol import Command
 
@@ -65,7 +65,6 @@ class Vtp2Wire:
         self._connection = Connection(Role.CLIENT, self._settings)
         self._encoder = _ready_connection(self._settings)
         self._unanswered = 0
-        self._to_send = b""
         self.has_hello = False
 
     def greeting(self, username: str | None, password: str | None) -> bytes:
@@ -76,7 +75,7 @@ class Vtp2Wire:
             self._auth = Ping()
         return self._connection.hello()
 
-    def is_welcome(self, data: bytes) -> bool:
+    def is_welcome(self, data: bytes, send: Callable[[bytes], None]) -> bool:
         """Handle handshake input; return True once logged in. ConnectionError if refused."""
         for event in self._connection.receive_data(data):
             if isinstance(event, ServerHello):
@@ -84,7 +83,7 @@ class Vtp2Wire:
                 self.has_hello = event.error_code != ErrorCode.TLS_HANDSHAKE_FAILED.code
                 if event.status is not Status.OK:
                     raise ConnectionError(f"[{event.error_code}] {event.error_message}")
-                self._to_send = self._connection.send_request(bytes(16), self._auth)
+                send(self._connection.send_request(bytes(16), self._auth))
             elif isinstance(event, Response):
                 if isinstance(event.reply, ErrorReply):
                     text = f"[{event.reply.code}] {event.reply.message}"
@@ -94,11 +93,6 @@ class Vtp2Wire:
             else:
                 raise ConnectionError(f"the server refused the connection: {event}")
         return False
-
-    def take_to_send(self) -> bytes:
-        """Pop the bytes to send after the server's hello."""
-        data, self._to_send = self._to_send, b""
-        return data
 
     def encode(self, operations: Sequence[Operation]) -> bytes:
         """Return requests that are sent together."""
@@ -171,7 +165,7 @@ class RespWire:
         names = [username.encode()] if username else []
         return _resp(b"AUTH", *names, password.encode())
 
-    def is_welcome(self, data: bytes) -> bool:
+    def is_welcome(self, data: bytes, _send: Callable[[bytes], None]) -> bool:
         """Handle handshake input; return True once logged in. ConnectionError if refused."""
         self._buffer += data
         if b"\r\n" not in self._buffer:
@@ -179,10 +173,6 @@ class RespWire:
         if self._buffer.startswith(b"-"):
             raise ConnectionError(self._buffer[1:].decode(errors="replace").strip())
         return True
-
-    def take_to_send(self) -> bytes:
-        """Return nothing: one request was enough."""
-        return b""
 
     def encode(self, operations: Sequence[Operation]) -> bytes:
         """Return requests that are sent together."""
