@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 _DIGITS: Final = 1000
@@ -40,13 +42,6 @@ class Latencies:
             return Summary(0, 0, 0, 0, 0, 0.0)
         values = sorted(self._counts)
         sum_us = sum(value * count for value, count in self._counts.items())
-        p50, p95, p99 = (self._percentile(values, total, share) for share in (0.5, 0.95, 0.99))
+        ranks = list(accumulate(self._counts[value] for value in values))
+        p50, p95, p99 = (values[bisect_left(ranks, share * total)] for share in (0.5, 0.95, 0.99))
         return Summary(values[0], p50, p95, p99, values[-1], sum_us / total)
-
-    def _percentile(self, values: list[int], total: int, share: float) -> int:
-        seen = 0
-        for value in values:
-            seen += self._counts[value]
-            if seen >= share * total:
-                return value
-        return values[-1]
