@@ -2,7 +2,7 @@
 
 from random import Random
 
-from vaylix_protocol._compression import PAUSE_BODIES_MAX, Compressor, Decompressor
+from vaylix_protocol._compression import PAUSE_BODIES_MAX, Compressor, decompress
 
 NOISE = Random(1).randbytes(2000)
 TEXT = b"compressible " * 200
@@ -14,7 +14,7 @@ def bodies_left_out(compressor: Compressor) -> int:
 
 def test_small_and_large_bodies_come_back_whole() -> None:
     for body in (b"short", TEXT, TEXT * 100):
-        assert Decompressor().decompress(Compressor().compress(body), len(body)) == body
+        assert decompress(Compressor().compress(body), len(body)) == body
 
 
 def test_a_body_that_does_not_shrink_and_the_next_are_left_as_they_are() -> None:
