@@ -109,6 +109,10 @@ class LiveStatus(ServerStatus):
         """See `ServerStatus`."""
         cast("CodecClient", client).audit_clear(name)
 
+    def announce_flush(self, client: Client, database: int) -> None:
+        """See `ServerStatus`."""
+        cast("CodecClient", client).announce_flush(database)
+
     def audits_any(self, keys: Iterable[bytes]) -> bool:
         """See `ServerStatus`."""
         audited = self._services.audited_keys
