@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import re
+import threading
 import time
 from contextlib import asynccontextmanager, closing
 from functools import partial
@@ -19,6 +21,8 @@ from vaylix_client import connect
 from vaylix_client.internal.audit_search import AuditSearch
 from vaylix_client.shell import main
 from vaylix_server import Settings
+from vaylix_server.audit import trail
+from vaylix_server.cli.tools.cluster import cluster as cluster_tool
 from vaylix_server.testing import free_ports
 
 KEY = "config/mode"
@@ -229,8 +233,150 @@ async def test_a_count_of_omitted_records_is_shown_as_its_user_host_and_event(tm
 
         async def rows(*words):
             lines = (await report(node, "--of-user", "ann", *words)).stdout.splitlines()
-            return [" ".join(line.split()[3:]) for line in lines if "omitted" in line]
+            return [" ".join(line.split()[3:]) for line in lines if "count=" in line]
 
-        refusals = "ann [::1] SET error SRV-017 omitted=3"
-        assert await rows() == ["ann 10.0.0.7 AUTH ok omitted=3", refusals]
+        refusals = "ann ::1 SET error SRV-017 count=3"
+        assert await rows() == ["ann 10.0.0.7 AUTH ok count=3", refusals]
         assert await rows("--no-logins") == [refusals]
+
+
+def removal_of(node):
+    return f"the log of {node.name} before its removal from the cluster"
+
+
+async def notes(node, *words):
+    return " ".join((await document(node, KEY, "--key", *words))["notes"])
+
+
+async def removals(node):
+    await written(node)
+    page = await node.fields(vtp.SearchAudit("member_removed"))
+    return sorted(json.loads(page[key])["details"]["node_id"] for key in page if key.isdecimal())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
+async def test_a_removed_member_gets_a_note_and_one_record_on_each_node(tmp_path, position):
+    async with LocalCluster(tmp_path, disable_auth=False, password=PASSWORD) as cluster:
+        leader, *_ = nodes = await cluster.roles()
+        removed = nodes.pop(position)
+        assert await leader.ask(vtp.ClusterRemove(removed.name)) == vtp.Ok()
+        await removed.stop()
+        for node in nodes:
+            await until(partial(removals, node))
+        assert removal_of(removed) in await notes(nodes[0])
+
+        await nodes[0].stop()
+        await nodes[0].start()
+        leader, _ = await cluster.roles()
+        new = await cluster.add("n4")
+        address = new.settings.replication_advertise_addr
+        assert await leader.ask(vtp.ClusterJoin(new.name, address)) == vtp.Ok()
+        await cluster.roles()
+        assert [await removals(node) for node in (*nodes, new)] == [[removed.name]] * 2 + [[]]
+
+
+@pytest.mark.medium
+async def test_the_members_that_a_recovery_has_dropped_get_a_note(tmp_path):
+    async with LocalCluster(tmp_path, disable_auth=False, password=PASSWORD) as cluster:
+        survivor, *lost = await cluster.roles()
+    words = ["recover", f"--data-dir={survivor.settings.data_dir}", "--yes"]
+    assert CliRunner().invoke(cluster_tool, words).exit_code == 0
+    await survivor.start()
+    try:
+        assert await until(partial(removals, survivor)) == sorted(node.name for node in lost)
+        said = await notes(survivor)
+        assert [removal_of(node) in said for node in lost] == [True, True]
+    finally:
+        await survivor.stop()
+
+
+@pytest.mark.medium
+async def test_events_that_wait_or_were_dropped_get_a_note(tmp_path, monkeypatch):
+    async with serve(tmp_path) as node:
+        audit, may_write = node.server.services.audit, threading.Event()
+        await written(node)
+        append = audit._log.append_occurrences
+
+        def stalled(*arguments, **options):
+            may_write.wait(30)
+            return append(*arguments, **options)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(type(audit._log), "append_occurrences", staticmethod(stalled))
+            patch.setattr(trail, "STALLED_SECONDS", -1.0)
+            try:
+                assert "not searched: the newest events" in await notes(node)
+                patch.setattr(trail, "WAITING_EVENTS_MAX", 0)
+                audit.runtime("tls_reload", {})
+            finally:
+                patch.undo()
+                may_write.set()
+        await until(partial(has_record, node, "audit_events_lost"))
+        assert re.search(
+            r"not searched: 1 of the events before record \d+, dropped", await notes(node)
+        )
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("audit_commands", [False, True])
+async def test_a_flush_is_listed_only_for_the_keys_of_its_database(tmp_path, audit_commands):
+    async with serve(tmp_path, listen="resp=127.0.0.1:0", audit_commands=audit_commands) as node:
+        address = node.server.listener_of("resp").address.split(":")
+        reader, writer = await asyncio.open_connection(*address)
+        with closing(writer):
+            commands = ("AUTH vaylix", "FLUSHDB", "SELECT 3", "SET k v", "FLUSHDB")
+            assert await RespClient(reader, writer).ask_all(*commands) == ["OK"] * 5
+        await written(node)
+
+        async def databases(*words):
+            return {row["details"]["database"] for row in (await document(node, *words))["audit"]}
+
+        assert await databases(KEY) == await databases(KEY, "--key") == {"0"}
+        assert await databases("@db3/k", "--key") == await databases("key=@db3/k") == {"3"}
+        assert await databases("@db4/k") == set()
+
+
+async def table(node, *words):
+    """Return the cells of each row from the column USER on."""
+    lines = (await report(node, *words)).stdout.split("\n\n")[0].splitlines()[1:]
+    return [re.split("  +", line)[2:] for line in lines]
+
+
+@pytest.mark.medium
+async def test_each_cell_and_each_row_from_the_user_on_finds_its_record(tmp_path):
+    async with serve(tmp_path, audit_keys="c/*") as node:
+        audit = node.server.services.audit
+        for session in node.server.services.clients.values():
+            session._latency._slow_seconds = 1e-12
+        keys = ["c/a", "c/a=b c", 'c/\n\r\x1b"\\', "c/\x9b\u202e", "c/\u2028"]
+        await node.client.ask_all([vtp.Set(key.encode(), b"v") for key in keys])
+        for _ in range(61):
+            audit.sample("ann", "::1", "SET", "SRV-017")
+        audit._note_suppressed()
+        await written(node)
+        rows = await table(node, "--no-logins")
+        assert {"slow SET", "SET", "UNLOCK_USER"} <= {row[2] for row in rows}
+        for row in rows:
+            cells = [cell for cell in row if cell != "-"]
+            for text in (" ".join(cells), *cells[2:]):
+                page = await node.fields(vtp.SearchAudit(text, count=1000))
+                assert any(map(str.isdecimal, page)), text
+            assert row in await table(node, " ".join(cells))
+        assert "--audit-keys" not in str(await document(node, "key=c/a"))
+        assert 'a key "d/a" are not' in (await document(node, "key=d/a"))["notes"][-1]
+
+
+@pytest.mark.medium
+async def test_no_record_of_a_failure_is_shown_as_ok(tmp_path):
+    async with serve(tmp_path) as node:
+        client = await node.connect()
+        for session in node.server.services.clients.values():
+            session._latency._slow_seconds = 1e-12
+        refusal = await client.ask(vtp.Auth("vaylix", "wrong"))
+        assert isinstance(await node.ask(vtp.DropUser("nobody")), vtp.ErrorReply)
+        node.server.services.audit.runtime("node_fenced", {})
+        await written(node)
+        results = {row[2]: row[3] for row in await table(node)}
+        assert results["slow AUTH"] == f"error {refusal.code}"
+        assert results["slow DROP_USER"] == results["node_fenced"] == "-"

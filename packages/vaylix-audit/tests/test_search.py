@@ -1,5 +1,7 @@
 """A search returns each matching record once, and names what it could not read."""
 
+from dataclasses import replace
+
 import pytest
 
 from vaylix_audit import (
@@ -258,3 +260,58 @@ def test_a_bad_cursor_is_refused(log, cursor):
     log.append([event()] * 3)
     with pytest.raises(ValueError, match="the cursor is not from a search"):
         next(pages(log, cursor=cursor))
+
+
+def test_a_search_for_a_key_leaves_out_the_flushes_of_other_databases(log):
+    log.append([event("command", "FLUSHDB", database=number) for number in ("0", "3")])
+    # The record of an older release may be about any database.
+    log.append([event("command", "FLUSHDB"), event("command", "FLUSHALL")])
+    assert found(log, text="x", is_key=True) == [4, 3, 1]
+    assert found(log, text="@db3/x", database=3) == [4, 3, 2]
+    assert found(log, text="FLUSHDB") == found(log) == [4, 3, 2, 1]
+
+
+def test_a_search_for_a_key_finds_the_count_of_omitted_clears(log):
+    count = event("audit_events_suppressed", "RUNTIME")
+    log.append([replace(count, details={"opcode": name}) for name in ("CLEAR", "BACKUP")])
+    assert found(log, text="x") == [1]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("key=a/b", [2, 1]),
+        ("key=b", []),
+        ("port=a/b", []),
+        ("ann SET key=a/b port=resp", [1]),
+        ('key="a/b \\"c\\"\\n"', [2]),
+        ('key="a/b d"', []),
+        ("key=x=y", [3]),
+        ("x=y", [3]),
+        ("a/ resp", []),
+        ('"', [2]),
+        ("  ", []),
+        ('key="\\ud800"', []),
+    ],
+)
+def test_words_are_whole_values_or_the_beginnings_of_details(log, text, expected):
+    log.append([event(key="a/b", port="resp"), event(key='a/b "c"\n'), event(key="x=y")])
+    assert found(log, text=text) == expected
+
+
+@pytest.mark.parametrize(
+    "conditions", [{}, {"text": "x", "is_key": True}, {"user": "bob"}, {"with_logins": False}]
+)
+def test_the_holes_that_the_log_has_recorded_in_the_period_are_reported(log, conditions):
+    refused = replace(event("cluster_remove", at=20, node_id="n5"), error_code="SRV-017")
+    log.append([event("member_removed", at=5, node_id="n1"), event("audit_events_lost", count="1")])
+    log.append([event("cluster_remove", at=20, node_id="n2"), refused])
+    log.rotate()
+    log.append([event("member_removed", at=20, node_id="n3")])
+    log.append([event("audit_events_lost", at=20, count="7")])
+    log.append([event(at=20, key='"event_type":"audit_events_lost"')])
+    assert skipped(log, since_ms=10, **conditions) == [
+        "7 of the events before record 6, dropped",
+        "the log of n3 before its removal from the cluster",
+        "the log of n2 before its removal from the cluster",
+    ]

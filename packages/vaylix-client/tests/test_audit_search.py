@@ -2,12 +2,19 @@
 
 import asyncio
 import json
+import tracemalloc
 
 import pytest
 
 from vaylix_client.errors import server_error
 from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_time
+from vaylix_client.reports import NodeReply
+from vaylix_client.shell import _audit_report
+from vaylix_client.shell._node_reports import Answer
+from vaylix_client.shell._own_commands import parse_line
+from vaylix_client.shell._screen import Screen
 from vaylix_protocol import ErrorCode, SearchAudit, error_reply
+from vaylix_protocol.grammar import OutputMode
 
 NEW = {"extensions": "show_audit,search_audit"}
 
@@ -18,7 +25,7 @@ class Log:
     def __init__(self, name, *seconds):
         self.name, self.seconds = name, [*seconds]
         self.faults, self.skipped, self.is_audited_key = {}, "", True
-        self.call_count = 0
+        self.call_count, self.is_old, self.fields = 0, False, {}
 
     @property
     def node(self):
@@ -33,11 +40,12 @@ class Log:
         number = int(query.cursor or len(self.seconds) + 1) - 1
         time_ms = self.seconds[number - 1] * 1000
         page = {"newest": number, "oldest": number, "oldest_ms": time_ms, "cursor": ""}
-        page["has_log_failed"] = "false"
+        page |= {"has_log_failed": "false"} | ({} if self.is_old else {"key": query.text})
         page |= {"skipped": self.skipped, "is_audited_key": json.dumps(self.is_audited_key)}
         if number > query.after and time_ms >= query.since_ms:
             record = dict.fromkeys(("username", "peer", "error_code"))
             record |= {"opcode": "SET", "event_type": "key_change", "status": "ok", "details": {}}
+            record |= self.fields
             page[str(number)] = json.dumps({**record, "sequence": number, "timestamp_ms": time_ms})
             page["cursor"] = number if number > query.after + 1 else ""
         return {name: str(value) for name, value in page.items()}
@@ -117,3 +125,40 @@ async def test_a_search_of_some_servers_of_a_data_engine_says_that_there_may_be_
     search, health = AuditSearch(SearchAudit(), 100), NEW | {"data_engine": "postgres"}
     await search.run([Log(name, 1).node._replace(health=health) for name in "ab"])
     assert "only if the URL names them" in search.report().notes[-1]
+
+
+async def test_a_node_of_the_last_release_is_searched_and_gets_a_note():
+    search, old = AuditSearch(SearchAudit(since_ms=2000), 100), Log("a", 1, 2)
+    old.is_old = True
+    await search.run([old.node, Log("b", 1, 3).node])
+    assert listed(search) == [("b", 3), ("a", 2)]
+    assert search.report().notes == [
+        "a: 0.19 names no dropped events or removed members, and finds no NAME=VALUE"
+    ]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(("output", "factor"), [("table", 12), ("json", 3), ("jsonl", 4)])
+def test_the_memory_of_a_report_is_in_proportion_to_its_output(
+    tmp_path, monkeypatch, output, factor
+):
+    log, path = Log("a", *range(1, 3001)), tmp_path / "report"
+    log.fields = {"peer": "10.0.0.7:50123", "details": {"key": "config/mode", "port": "vtp2"}}
+    log.fields |= {"previous_hash": "0" * 64, "event_hash": "1" * 64, "request_id": "2" * 36}
+
+    async def connect(*_):
+        return log.node
+
+    answer = Answer(NodeReply("a", NEW, {}), None)
+    monkeypatch.setattr(_audit_report, "ask_all", lambda *_: ([answer], []))
+    monkeypatch.setattr(_audit_report, "_connect", connect)
+    request = parse_line("report audit --count 3000", may_watch=False)
+    with path.open("w") as file:
+        tracemalloc.start()
+        try:
+            _audit_report.show_audit_report(request, None, Screen(file, output=OutputMode(output)))
+            peak_bytes = tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+    assert path.read_text().count("config/mode") == 3000
+    assert peak_bytes < factor * path.stat().st_size

@@ -22,7 +22,7 @@ def record(number, opcode, event_type="command", **details):
 
 def page(cursor="", **records):
     fields = {"newest": "9000", "oldest": "1", "oldest_ms": str(TIME_MS), "cursor": cursor}
-    fields |= {"skipped": "", "is_audited_key": "true", "has_log_failed": "false"}
+    fields |= {"skipped": "", "is_audited_key": "true", "has_log_failed": "false", "key": ""}
     return entries(fields | records)
 
 

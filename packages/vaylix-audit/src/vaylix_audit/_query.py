@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from vaylix_audit._json import quote
@@ -12,9 +13,11 @@ from vaylix_audit._json import quote
 _TEXT_FIELDS: Final = ("peer", "username", "opcode", "status", "error_code", "event_type")
 # The commands whose records name no key, although they change all keys.
 _ON_ALL_KEYS: Final = ("CLEAR", "FLUSHALL", "FLUSHDB", "RESTORE", "RESTORE_FROM")
-# The line of such a command contains `_COMMAND`, and one of `_NAMES`.
-_COMMAND: Final = b'"event_type":"command"'
+# The line of such a command, or of a count of them, has one of `_TYPES` and one of `_NAMES`.
+_TYPES: Final = (b'"event_type":"command"', b'"event_type":"audit_events_suppressed"')
 _NAMES: Final = (b"CLEAR", b"FLUSH", b"RESTORE")
+_QUOTED: Final = re.compile(r'(?<!\\)"(?:[^"\\\x00-\x1f]|\\["\\nrt]|\\u[0-9a-f]{4})*"')
+_WORD: Final = re.compile(rf"(?:{_QUOTED.pattern}|[^ ])+")
 # A successful login, or the count of such logins.
 _LOGIN: Final = re.compile(
     rb'"status":"ok","error_code":null,"latency_ms":\d+,"event_type":"(?:auth"|audit_events_'
@@ -31,9 +34,12 @@ class AuditQuery:
     """The conditions of `search_records`. A record must meet all of them."""
 
     # A part of the address, user, command, status, error code or event type, or of a value in
-    # `details`. Case matters. Since the text may be a key, it also selects the commands that
+    # `details`. Or words as a report prints them: whole values, and the beginnings of details as
+    # `name=value`. Case matters. Since the text may be a key, it also selects the commands that
     # change all keys: CLEAR, FLUSHALL, FLUSHDB, RESTORE and RESTORE_FROM.
     text: str = ""
+    # The Redis database of that key. A command that names another one does not change it.
+    database: int = 0
     # Whether `text` is a whole key, which only the detail `key` is compared with.
     is_key: bool = False
     # The user who has sent the request, or whom the request names.
@@ -45,6 +51,12 @@ class AuditQuery:
     # Only records with a higher number than this are selected.
     after: int = 0
 
+    @property
+    def key(self) -> str:
+        """The key that the text may name: the value of a word `key=...`, or else the text."""
+        words = () if self.is_key else _words(self.text)
+        return next((word[4:] for word in words if word.startswith("key=")), self.text)
+
 
 def may_match(query: AuditQuery, lines: bytes, count: int) -> bool:
     """Return False if none of `count` lines, in the notation of `encode_record`, is selected.
@@ -55,12 +67,14 @@ def may_match(query: AuditQuery, lines: bytes, count: int) -> bool:
         return False
     if not query.with_logins and len(_LOGIN.findall(lines)) >= count:
         return False
-    if _COMMAND in lines and any(name in lines for name in _NAMES):
+    if any(each in lines for each in _TYPES) and any(name in lines for name in _NAMES):
         return True
     text = _escaped(query.text)
     if _HEXADECIMAL.fullmatch(text) and text in lines:
         lines = _REQUEST_ID.sub(b"", _HASHES.sub(b"", lines))
-    return text in lines
+    parts = (_escaped(part) for word in _words(query.text) for part in word.split("="))
+    is_plain = _words(query.text) == [query.text] and "=" not in query.text
+    return text in lines or (not is_plain and all(part in lines for part in parts))
 
 
 def matches(query: AuditQuery, line: bytes) -> bool:
@@ -74,14 +88,30 @@ def matches(query: AuditQuery, line: bytes) -> bool:
         users = (fields["username"], details.get("username"), details.get("target_user"))
         if query.user is not None and query.user not in users:
             return False
-        if fields["event_type"] == "command" and fields["opcode"] in _ON_ALL_KEYS:
+        kind, database = fields["event_type"], str(query.database)
+        opcode = {"command": fields, "audit_events_suppressed": details}.get(kind, {}).get("opcode")
+        if opcode in _ON_ALL_KEYS and details.get("database", database) == database:
             return True
         if query.is_key:
             return bool(details.get("key") == query.text)
-        texts = (*map(fields.get, _TEXT_FIELDS), *details.values())
-        return any(query.text in text for text in texts if text is not None)
+        texts = [*filter(None, map(fields.get, _TEXT_FIELDS)), *details.values()]
+        if any(query.text in text for text in texts):
+            return True
+        # A report shortens the address and `slow_command`, and shows a count as what it counts.
+        texts.append((fields["peer"] or "").rpartition(":")[0])
+        texts += ["slow"] * (kind == "slow_command") + ["error"] * bool(details.get("error_code"))
+        named = [f"{name}={value}" for name, value in details.items()]
+        rest = set(_words(query.text)).difference(texts)
+        return all("=" in word and any(each.startswith(word) for each in named) for word in rest)
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         return True
+
+
+@lru_cache(maxsize=1)
+def _words(text: str) -> list[str]:
+    """Split a text at the spaces outside of quotes, and decode its JSON strings."""
+    words = _WORD.findall(text) or [text]
+    return [_QUOTED.sub(lambda quoted: json.loads(quoted[0]), word) for word in words]
 
 
 def _escaped(text: str) -> bytes:

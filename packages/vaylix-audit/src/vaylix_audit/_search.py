@@ -52,6 +52,8 @@ _HEAD: Final = re.compile(
     rb',"hash_algorithm":"sha256","timestamp_ms":(\d{1,20}),'
 )
 _BETWEEN_LINES: Final = b'}}\n{"audit_version":1,"sequence":'
+# An event that shows a hole. Logs of 0.19 and older have no `member_removed`.
+_HOLE: Final = re.compile(rb'"event_type":"(?:audit_events_lost|member_removed|cluster_remove)"')
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +68,8 @@ class SearchPage:
     searched: range
     # The time of the oldest of those records, as Unix time.
     oldest_ms: int | None
-    # A description of each part of the log that is damaged, missing or unreadable.
+    # A description of each part that is damaged, missing or unreadable, and of each hole that the
+    # log has recorded in the period: dropped events, and the log of a removed member.
     skipped: list[str]
 
 
@@ -166,7 +169,8 @@ class _Search:
             is_regular = count == int(last[1]) - int(first[1]) + 1
             # The records around the start of the period are counted one by one.
             is_in_period = min(int(first[2]), int(last[2])) >= self.query.since_ms
-            if is_regular and is_in_period and not may_match(self.query, block, count):
+            may_skip = is_regular and is_in_period and not _HOLE.search(block)
+            if may_skip and not may_match(self.query, block, count):
                 return self._advance(int(last[1]), int(first[1]), int(first[2]))
         # Single lines take much longer, and the limit is meant to bound the time of a call.
         self.read_bytes_left -= 3 * len(block)
@@ -174,7 +178,7 @@ class _Search:
         return any(self._search_line(line, is_regular=is_regular) for line in lines)
 
     def _search_line(self, line: bytes, *, is_regular: bool) -> bool:
-        if is_regular and (head := _HEAD.match(line)):
+        if is_regular and (head := _HEAD.match(line)) and not _HOLE.search(line):
             number, time_ms = int(head[1]), int(head[2])
             if not (self._is_in_range(number, time_ms) and matches(self.query, line)):
                 return self._advance(number, number, time_ms)
@@ -185,9 +189,12 @@ class _Search:
         if hash_record(record) != record.event_hash:
             return False
         number, time_ms = record.sequence, record.event.timestamp_ms
-        if self._is_in_range(number, time_ms) and matches(self.query, encode_record(record)):
-            self.records.append(record)
-            self.found_bytes += len(line)
+        if self._is_in_range(number, time_ms):
+            if matches(self.query, line := encode_record(record)):
+                self.records.append(record)
+                self.found_bytes += len(line)
+            if _HOLE.search(line) and record.event.error_code is None:
+                self.skipped.append(_hole(record))
         return self._advance(number, number, time_ms)
 
     def _is_in_range(self, number: int, time_ms: int) -> bool:
@@ -221,6 +228,13 @@ class _Search:
         if first <= last and not self.early_count:
             which = f"record {first}" if first == last else f"records {first} to {last}"
             self.skipped.append(f"{which}, damaged or missing")
+
+
+def _hole(record: AuditRecord) -> str:
+    details = record.event.details
+    if "node_id" in details:
+        return f"the log of {details['node_id']} before its removal from the cluster"
+    return f"{details.get('count')} of the events before record {record.sequence}, dropped"
 
 
 def _blocks(file: File, end: int) -> Iterator[bytes]:

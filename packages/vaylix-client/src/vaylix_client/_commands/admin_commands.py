@@ -408,7 +408,7 @@ class AdminCommands:
 
         The result has up to `count` records as JSON texts, by serial number: by default 100, and at
         most 1000. Call again with its entry `cursor` until that is empty, also after a page without
-        records. The entry `skipped` has a line for each part of the log that could not be read.
+        records. The entry `skipped` has a line for each unreadable part or recorded hole.
         """
         search = SearchAudit(text, is_key, user, with_logins, since_ms, 0, cursor, count)
         return call_of(search, reply.text_entries)

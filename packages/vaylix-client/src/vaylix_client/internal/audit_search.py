@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import time
+from bisect import bisect_left
 from dataclasses import dataclass, field
+from operator import attrgetter
+from sys import intern
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -28,6 +32,7 @@ if TYPE_CHECKING:
 # The lowest rate limit admits the two requests of a client's probe after two seconds.
 _PAUSES_SECONDS: Final = (0.1, 1.0, 2.0, 2.0)
 _SKIPPED_MAX: Final = 10
+_PORT: Final = re.compile(r"(?<=.):\d+$")
 
 
 class AuditNode(NamedTuple):
@@ -40,27 +45,22 @@ class AuditNode(NamedTuple):
 
 
 class AuditRow(NamedTuple):
-    """A record of a node; `text` is its JSON. No field is escaped for a terminal.
+    """A record of a node; `text` is its JSON. Only `details` is escaped for a terminal.
 
-    `event` is the command, or the type of an event of the server itself. `details` lacks what the
-    other fields show.
+    `event` is the command, or the type of an event of the server itself. `result` is empty if the
+    record states none. `details` has `name=value` for what the other fields do not show.
     """
 
     time_ms: int
     node: str
     number: int
-    user: str | None
-    address: str | None
+    user: str
+    address: str
+    host: str
     event: str
     result: str
-    details: Mapping[str, str]
+    details: str
     text: str
-
-    @property
-    def host(self) -> str | None:
-        """The address without its port."""
-        host, _, port = (self.address or "").rpartition(":")
-        return host if host and port.isdecimal() else self.address
 
 
 @dataclass(slots=True)
@@ -73,7 +73,8 @@ class _Progress:
     newest: int = 0
     oldest_ms: int | None = None
     is_complete: bool = False
-    is_audited_key: bool = True
+    # What the node says that the search cannot find.
+    limit: str = ""
     has_log_failed: bool = False
     failure: str = ""
     skipped: list[str] = field(default_factory=list)
@@ -82,8 +83,8 @@ class _Progress:
 class AuditSearch:
     """One search for the conditions of `query`, which keeps the newest `count` rows."""
 
-    def __init__(self, query: SearchAudit, count: int) -> None:
-        self._query, self._count = query, count
+    def __init__(self, query: SearchAudit, count: int, *, keeps_text: bool = True) -> None:
+        self._query, self._count, self._keeps_text = query, count, keeps_text
         self._nodes: dict[str, _Progress] = {}
         # The newest first. One row beyond `count` shows that there are older ones.
         self._rows: list[AuditRow] = []
@@ -115,7 +116,12 @@ class AuditSearch:
         notes = []
         if len(self._rows) > self._count:
             notes.append(f"Only the newest {self._count} records are listed; older ones match too")
-        for remark in (_failure, lambda node: _period(node, since_ms), _skipped, self._coverage):
+        for remark in (
+            _failure,
+            lambda node: _period(node, since_ms),
+            _skipped,
+            attrgetter("limit"),
+        ):
             notes += _grouped({name: remark(node) for name, node in self._nodes.items()})
         if self._is_on_engine:
             notes.append("Other servers of the data engine are searched only if the URL names them")
@@ -125,12 +131,6 @@ class AuditSearch:
         """Return the time before which no record can become a row."""
         is_full = len(self._rows) > self._count
         return self._rows[self._count - 1].time_ms if is_full else self._query.since_ms
-
-    def _coverage(self, node: _Progress) -> str:
-        if node.is_audited_key or not (self._query.text or self._query.is_key):
-            return ""
-        key = json.dumps(self._query.text, ensure_ascii=False)
-        return f"writes to a key {key} are not recorded: no pattern of --audit-keys covers it"
 
     async def _search(self, node: AuditNode, advance: Callable[[int], object]) -> None:
         progress = self._nodes[node.name]
@@ -149,9 +149,11 @@ class AuditSearch:
                 # The log of the cursor was replaced.
                 progress.cursor = None
 
-    def _merge(self, rows: Iterable[AuditRow]) -> None:
-        found = {(row.time_ms, row.node, row.number): row for row in (*self._rows, *rows)}
-        self._rows = [found[key] for key in sorted(found, reverse=True)[: self._count + 1]]
+    def _merge(self, row: AuditRow) -> None:
+        at = bisect_left(self._rows, _rank(row), key=_rank)
+        if _rank(row) not in map(_rank, self._rows[at : at + 1]):
+            self._rows.insert(at, row if self._keeps_text else row._replace(text=""))
+            del self._rows[self._count + 1 :]
 
     def _next_command(self, node: _Progress) -> SearchAudit:
         return replace(
@@ -171,13 +173,14 @@ class AuditSearch:
             # The node has begun a new log.
             node.after, node.oldest_ms, node.is_complete, node.skipped = 0, None, False, []
             return True
-        self._merge(_row(name, page[key]) for key in page if key.isdecimal())
+        for key in filter(str.isdecimal, page):
+            self._merge(_row(name, page[key]))
         if "oldest_ms" in page and not node.is_complete:
             node.oldest_ms = int(page["oldest_ms"])
         skipped = dict.fromkeys((*node.skipped, *page["skipped"].splitlines()))
         node.skipped = list(skipped)[: _SKIPPED_MAX + 1]
-        node.is_audited_key = page["is_audited_key"] == "true"
         node.has_log_failed = page["has_log_failed"] == "true"
+        node.limit = _limit(page, self._query.text)
         node.cursor = page["cursor"] or None
         if node.cursor is None:
             node.after, node.is_complete = node.newest, True
@@ -189,9 +192,8 @@ def shown_time(time_ms: int) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_ms // 1000))
 
 
-def shown_details(row: AuditRow) -> str:
-    """Return the details as `name=value`. A value that is not one printable word is quoted."""
-    return " ".join(f"{name}={_word(text)}" for name, text in row.details.items())
+def _rank(row: AuditRow) -> tuple[int, str, int]:
+    return -row.time_ms, row.node, -row.number
 
 
 def _word(text: str) -> str:
@@ -218,27 +220,24 @@ async def _execute(node: AuditNode, command: SearchAudit) -> dict[str, str]:
 def _row(node: str, text: str) -> AuditRow:
     record = json.loads(text)
     details, opcode, kind = record["details"], record["opcode"], record["event_type"]
+    user, address = record["username"] or "", record["peer"] or ""
+    host, status, code = _PORT.sub("", address), record["status"], record["error_code"] or ""
     if kind == "audit_events_suppressed":
         # It is shown as the events that it counts.
-        opcode, code, host = (
-            details.pop("opcode"),
-            details.pop("error_code"),
-            details.pop("host", ""),
-        )
-        record["username"], record["peer"] = (
-            details["username"] or None,
-            f"[{host}]" if ":" in host else host,
-        )
-        record["status"], record["error_code"] = "error" if code else "ok", code
-        details = {"omitted": details["count"]}
-    if details.get("username") == record["username"]:
-        details.pop("username", None)
+        user, opcode, code = details["username"], details["opcode"], details["error_code"]
+        address = host = details.get("host", "")
+        status, details = "error" if code else "ok", {"count": details["count"]}
+    if details.get("username") == user:
+        del details["username"]
+    if status == "ok" and (opcode == "RUNTIME" or "slow_command" in {kind, opcode}):
+        # These have that status also if they are about a failure.
+        status = ""
     event = kind if opcode == "RUNTIME" else f"slow {opcode}" if kind == "slow_command" else opcode
-    result = f"{details.pop('result', record['status'])} {record['error_code'] or ''}".rstrip()
-    number, user, address = record["sequence"], record["username"], record["peer"]
-    return AuditRow(
-        record["timestamp_ms"], node, number, user, address, event, result, details, text
-    )
+    result = f"{details.pop('result', status)} {code}".rstrip()
+    shown = " ".join(f"{name}={_word(value)}" for name, value in details.items())
+    user, host, event, result = map(intern, (user, host, event, result))
+    time_ms, number = record["timestamp_ms"], record["sequence"]
+    return AuditRow(time_ms, node, number, user, address, host, event, result, shown, text)
 
 
 def _failure(node: _Progress) -> str:
@@ -263,6 +262,16 @@ def _skipped(node: _Progress) -> str:
     parts = node.skipped[:_SKIPPED_MAX] + ["further parts"] * (len(node.skipped) > _SKIPPED_MAX)
     parts += ["the newest events, since the log cannot be written"] * node.has_log_failed
     return f"not searched: {'; '.join(parts)}" if parts else ""
+
+
+def _limit(page: Mapping[str, str], text: str) -> str:
+    parts = []
+    if page["is_audited_key"] != "true" and (key := page.get("key", text)):
+        key = json.dumps(key, ensure_ascii=False)
+        parts = [f"writes to a key {key} are not recorded: no pattern of --audit-keys covers it"]
+    if "key" not in page:
+        parts.insert(0, "0.19 names no dropped events or removed members, and finds no NAME=VALUE")
+    return "; ".join(parts)
 
 
 def _listed(names: Iterable[str]) -> str:

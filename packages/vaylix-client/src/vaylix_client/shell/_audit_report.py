@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import AsyncExitStack
+from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client.aio import Client
 from vaylix_client.errors import ClientError, UnsupportedCommandError
-from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_details, shown_time
+from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_time
 from vaylix_client.shell._node_reports import ask_all, note_lines
 from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._reports import aligned, paragraphs
@@ -35,7 +37,7 @@ def show_audit_report(request: AuditRequest, settings: Settings, screen: Screen)
     query = SearchAudit(
         request.text, request.is_key, request.user, not request.hides_logins, request.since_ms or 0
     )
-    search = AuditSearch(query, request.count)
+    search = AuditSearch(query, request.count, keeps_text=screen.has_json)
     try:
         asyncio.run(_search(search, answers))
     except KeyboardInterrupt:
@@ -71,12 +73,18 @@ async def _connect(answer: Answer, stack: AsyncExitStack) -> AuditNode:
 def _show(search: AuditSearch, notes: Sequence[str], screen: Screen) -> None:
     report = search.report()
     notes = [*notes, *report.notes]
-    records = [{"node": row.node, **json.loads(row.text)} for row in report.rows]
+    # A decoded record takes five times the memory of its text, so each is decoded as it is written.
+    records = [partial(_record, row) for row in report.rows if screen.has_json]
     document = {"type": "audit", "summary": report.summary, "audit": records, "notes": notes}
-    table = aligned([_TITLES, *map(_cells, report.rows)]) if report.rows else []
+    cells = chain([_TITLES], map(_cells, report.rows))
+    table = aligned(cells) if report.rows and not screen.has_json else []
     screen.show_document(document, *paragraphs(table, [report.summary], note_lines(notes)))
+
+
+def _record(row: AuditRow) -> dict[str, object]:
+    return {"node": row.node, **json.loads(row.text)}
 
 
 def _cells(row: AuditRow) -> list[str]:
     cells = (shown_time(row.time_ms), row.node, row.user, row.host, row.event, row.result)
-    return [cell or "-" for cell in (*cells, shown_details(row))]
+    return [cell or "-" for cell in (*cells, row.details)]

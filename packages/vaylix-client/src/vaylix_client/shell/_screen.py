@@ -6,6 +6,8 @@ import io
 import json
 import re
 from contextlib import contextmanager, suppress
+from itertools import chain, islice
+from operator import call
 from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 
 
 _PADDING: Final = re.compile(" +$", re.MULTILINE)
+_PARTS_PER_WRITE: Final = 4096
 
 
 class Screen:
@@ -113,13 +116,17 @@ class Screen:
             self.hint('these are lockouts after failed logins; "holder --prefix" lists held locks')
 
     def show_document(self, document: Mapping[str, object], *lines: str) -> None:
-        """Write a result of the shell's own: `document` in the JSON modes, else `lines`."""
-        if self._output is OutputMode.JSONL:
-            self.write(json.dumps(document, separators=(",", ":")))
-        elif self._output is OutputMode.JSON:
-            self._write_text(json.dumps(document, indent=2))
-        else:
-            self.write(*lines)
+        """Write a result of the shell's own: `document` in the JSON modes, else `lines`.
+
+        The text is written in parts. A function in `document` is called when its value is due.
+        """
+        parts: Iterator[str] = (f"{escape_controls(line)}\n" for line in lines)
+        if self.has_json:
+            indent, colon = (2, ": ") if self._output is OutputMode.JSON else (None, ":")
+            encoder = json.JSONEncoder(indent=indent, separators=(",", colon), default=call)
+            parts = chain(encoder.iterencode(document), "\n")
+        while text := "".join(islice(parts, _PARTS_PER_WRITE)):
+            self._write_text(text, end="")
 
     @property
     def takes_long_values(self) -> bool:
@@ -210,9 +217,9 @@ class Screen:
         """Write lines; control characters within them are escaped."""
         self._write_text(join_lines(*lines))
 
-    def _write_text(self, text: str) -> None:
+    def _write_text(self, text: str, *, end: str = "\n") -> None:
         try:
-            self._out.write(f"{text}\n")
+            self._out.write(text + end)
             self._out.flush()
         except OSError as error:
             raise unwritable_output(error) from error

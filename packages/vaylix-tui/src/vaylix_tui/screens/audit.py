@@ -7,7 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 from vaylix_client.errors import ServerError
-from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_details, shown_time
+from vaylix_client.internal.audit_search import AuditNode, AuditSearch, shown_time
 from vaylix_protocol import SearchAudit
 from vaylix_tui.facts.text import Grade, fit, number
 from vaylix_tui.screens.acts import Action
@@ -174,7 +174,7 @@ class AuditScreen(TableScreen):
             Column(
                 "NODE", node_width, screen_width_min=_WIDE_FROM * has_one_node, is_identifier=True
             ),
-            Column("USER", fitted("USER", {row.user or "" for row in rows}, width // 9)),
+            Column("USER", fitted("USER", {row.user for row in rows}, width // 9)),
             Column("FROM", 15, screen_width_min=_WIDE_FROM),
             Column("EVENT", event_width),
             Column("DETAILS"),
@@ -190,9 +190,10 @@ class AuditScreen(TableScreen):
         if row := self._listed.get(self.rows.selected or ""):
             who = f"{row.user or 'a client'} from {row.address}"
             who = who if row.address else row.user or "the server"
+            who += row.result and f": {row.result}"
             parts = [
-                line((f" {shown_time(row.time_ms)} at {row.node}, {who}: {row.result}", DIM)),
-                line(f" {row.event} {fit(shown_details(row), self.app.size.width)}"),
+                line((f" {shown_time(row.time_ms)} at {row.node}, {who}", DIM)),
+                line(f" {row.event} {fit(row.details, self.app.size.width)}"),
             ]
         self.detail(wrapped(parts, self.app.size.width)[:_DETAIL_LINES_MAX])
 
@@ -248,13 +249,13 @@ class AuditScreen(TableScreen):
 
 
 def _row(key: str, row: AuditRow, event_width: int, *, has_year: bool) -> Row:
-    when, event, details = shown_time(row.time_ms), row.event, shown_details(row)
+    when, event, details = shown_time(row.time_ms), row.event, row.details
     # Only the ending distinguishes such events as CLUSTER_MAINTENANCE_ON from their opposites.
     start, joint, end = event.rpartition("_")
     if end in {"ON", "OFF"}:
         event = fit(start, event_width - len(joint + end)) + joint + end
     style = ""
-    if row.result not in {"ok", "applied"}:
+    if row.result not in {"", "ok", "applied"}:
         details, style = f"{row.result} {details}", GRADES[Grade.WARNING]
     cells = (
         when if has_year else when.partition("-")[2],

@@ -11,6 +11,7 @@ import vaylix_protocol as vtp
 from vaylix_audit import AuditQuery, encode_record, search_records
 from vaylix_audit.errors import AuditError
 from vaylix_protocol import ErrorCode, error_reply
+from vaylix_protocol.redis_keys import database_of
 from vaylix_server.audit.key_text import recorded_key
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, unlogged
@@ -43,10 +44,13 @@ def _search_audit(caller: Caller, request: vtp.Request) -> Action:
 
 def _page(services: Services, audit: AuditTrail, command: vtp.SearchAudit) -> vtp.Reply:
     cover = services.audited_keys
-    is_audited = cover is not None and cover.has_all([command.text.encode()])
-    is_key = is_audited or command.is_key
+    key = AuditQuery(text=command.text, is_key=command.is_key).key
+    stored = key.encode(errors="replace")
+    is_audited = cover is not None and cover.has_all([stored])
+    is_key = command.is_key or (is_audited and key == command.text)
     query = AuditQuery(
-        text=recorded_key(command.text.encode()) if is_key else command.text,
+        text=recorded_key(stored) if is_key else command.text,
+        database=database_of(stored),
         is_key=command.is_key,
         user=command.user,
         with_logins=command.with_logins,
@@ -70,8 +74,9 @@ def _page(services: Services, audit: AuditTrail, command: vtp.SearchAudit) -> vt
     fields: dict[str, object] = {
         "cursor": page.cursor or "",
         "skipped": "\n".join(page.skipped),
+        "key": key,
         "is_audited_key": str(is_audited).lower(),
-        "has_log_failed": str(audit.has_failed).lower(),
+        "has_log_failed": str(audit.is_behind).lower(),
     }
     if page.searched:
         fields.update(newest=page.searched[-1], oldest=page.searched[0], oldest_ms=page.oldest_ms)
