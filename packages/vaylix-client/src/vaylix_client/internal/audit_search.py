@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import time
 from bisect import bisect_left
 from dataclasses import dataclass, field
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 # The lowest rate limit admits the two requests of a client's probe after two seconds.
 _PAUSES_SECONDS: Final = (0.1, 1.0, 2.0, 2.0)
 _SKIPPED_MAX: Final = 10
-_PORT: Final = re.compile(r"(?<=.):\d+$")
+_OUTDATED: Final = "0.19 names no dropped events or removed members, and finds no NAME=VALUE"
 
 
 class AuditNode(NamedTuple):
@@ -221,7 +220,9 @@ def _row(node: str, text: str) -> AuditRow:
     record = json.loads(text)
     details, opcode, kind = record["details"], record["opcode"], record["event_type"]
     user, address = record["username"] or "", record["peer"] or ""
-    host, status, code = _PORT.sub("", address), record["status"], record["error_code"] or ""
+    host, _, port = address.rpartition(":")
+    host = host if host and port.isdecimal() else address
+    status, code = record["status"], record["error_code"] or ""
     if kind == "audit_events_suppressed":
         # It is shown as the events that it counts.
         user, opcode, code = details["username"], details["opcode"], details["error_code"]
@@ -265,12 +266,10 @@ def _skipped(node: _Progress) -> str:
 
 
 def _limit(page: Mapping[str, str], text: str) -> str:
-    parts = []
+    parts = [] if "key" in page else [_OUTDATED]
     if page["is_audited_key"] != "true" and (key := page.get("key", text)):
         key = json.dumps(key, ensure_ascii=False)
-        parts = [f"writes to a key {key} are not recorded: no pattern of --audit-keys covers it"]
-    if "key" not in page:
-        parts.insert(0, "0.19 names no dropped events or removed members, and finds no NAME=VALUE")
+        parts += [f"writes to a key {key} are not recorded: no pattern of --audit-keys covers it"]
     return "; ".join(parts)
 
 

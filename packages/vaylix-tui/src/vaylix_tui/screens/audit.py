@@ -190,9 +190,10 @@ class AuditScreen(TableScreen):
         if row := self._listed.get(self.rows.selected or ""):
             who = f"{row.user or 'a client'} from {row.address}"
             who = who if row.address else row.user or "the server"
-            who += row.result and f": {row.result}"
             parts = [
-                line((f" {shown_time(row.time_ms)} at {row.node}, {who}", DIM)),
+                line(
+                    (f" {shown_time(row.time_ms)} at {row.node}, {who}: {row.result or '–'}", DIM)
+                ),
                 line(f" {row.event} {fit(row.details, self.app.size.width)}"),
             ]
         self.detail(wrapped(parts, self.app.size.width)[:_DETAIL_LINES_MAX])

@@ -43,10 +43,9 @@ def _search_audit(caller: Caller, request: vtp.Request) -> Action:
 
 
 def _page(services: Services, audit: AuditTrail, command: vtp.SearchAudit) -> vtp.Reply:
-    cover = services.audited_keys
     key = AuditQuery(text=command.text, is_key=command.is_key).key
     stored = key.encode(errors="replace")
-    is_audited = cover is not None and cover.has_all([stored])
+    is_audited = services.audited_keys is not None and services.audited_keys.has_all([stored])
     is_key = command.is_key or (is_audited and key == command.text)
     query = AuditQuery(
         text=recorded_key(stored) if is_key else command.text,
