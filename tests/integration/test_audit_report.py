@@ -337,6 +337,11 @@ async def test_a_flush_is_listed_only_for_the_keys_of_its_database(tmp_path, aud
         assert await databases("@db4/k") == set()
 
 
+def record_slow(node, name):
+    session = next(iter(node.server.services.clients.values()))
+    session._dispatcher.audit.slow(name, 1.0, 1)
+
+
 async def table(node, *words):
     """Return the cells of each row from the column USER on."""
     lines = (await report(node, *words)).stdout.split("\n\n")[0].splitlines()[1:]
@@ -347,8 +352,7 @@ async def table(node, *words):
 async def test_each_cell_and_each_row_from_the_user_on_finds_its_record(tmp_path):
     async with serve(tmp_path, audit_keys="c/*") as node:
         audit = node.server.services.audit
-        for session in node.server.services.clients.values():
-            session._latency._slow_seconds = 1e-12
+        record_slow(node, "SET")
         keys = ["c/a", "c/a=b c", 'c/\n\r\x1b"\\', "c/\x9b\u202e", "c/\u2028"]
         await node.client.ask_all([vtp.Set(key.encode(), b"v") for key in keys])
         for _ in range(61):
@@ -369,14 +373,13 @@ async def test_each_cell_and_each_row_from_the_user_on_finds_its_record(tmp_path
 
 @pytest.mark.medium
 async def test_no_record_of_a_failure_is_shown_as_ok(tmp_path):
-    async with serve(tmp_path) as node:
-        client = await node.connect()
-        for session in node.server.services.clients.values():
-            session._latency._slow_seconds = 1e-12
-        refusal = await client.ask(vtp.Auth("vaylix", "wrong"))
-        assert isinstance(await node.ask(vtp.DropUser("nobody")), vtp.ErrorReply)
+    # The hash of a password takes longer than this threshold.
+    async with serve(tmp_path, slow_command_threshold_ms=1) as node:
+        refusal = await (await node.connect()).ask(vtp.Auth("vaylix", f"wrong {tmp_path}"))
+        record_slow(node, "DROP_USER")
         node.server.services.audit.runtime("node_fenced", {})
         await written(node)
-        results = {row[2]: row[3] for row in await table(node)}
-        assert results["slow AUTH"] == f"error {refusal.code}"
-        assert results["slow DROP_USER"] == results["node_fenced"] == "-"
+        results = {(row[2], row[3]) for row in await table(node)}
+        assert ("slow AUTH", f"error {refusal.code}") in results
+        assert {("slow DROP_USER", "-"), ("node_fenced", "-")} <= results
+        assert ("slow AUTH", "ok") not in results

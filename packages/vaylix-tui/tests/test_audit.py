@@ -84,6 +84,17 @@ async def test_members_that_are_not_polled_get_a_note():
             await driver.see("node-2, node-3: not searched: this console does not poll it")
 
 
+async def test_a_hole_is_named_and_a_slow_command_has_no_result():
+    hole = "the log of node-4 before its removal from the cluster"
+    async with ToyCluster() as toys:
+        let_search(toys, page(skipped=hole, **record(9, "AUTH", "slow_command")))
+        async with console_on(toys) as driver:
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("5")
+            await driver.see("not searched: the log of node-4")
+            await driver.see("ann from 10.0.0.7:1: –")
+
+
 async def test_a_refused_search_is_not_repeated_by_the_polls():
     async with ToyCluster() as toys:
         let_search(toys, page())

@@ -72,8 +72,8 @@ def may_match(query: AuditQuery, lines: bytes, count: int) -> bool:
     text = _escaped(query.text)
     if _HEXADECIMAL.fullmatch(text) and text in lines:
         lines = _REQUEST_ID.sub(b"", _HASHES.sub(b"", lines))
-    parts = [part for word in _words(query.text) for part in word.split("=")]
-    return text in lines or (parts != [query.text] and all(_escaped(p) in lines for p in parts))
+    parts = (_escaped(part) for word in _words(query.text) for part in word.split("="))
+    return text in lines or all(part != text and part in lines for part in parts)
 
 
 def matches(query: AuditQuery, line: bytes) -> bool:
