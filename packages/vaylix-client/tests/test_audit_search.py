@@ -128,8 +128,8 @@ async def test_a_search_of_some_servers_of_a_data_engine_says_that_there_may_be_
 
 
 async def test_a_node_of_the_last_release_is_searched_and_gets_a_note():
-    search, old = AuditSearch(SearchAudit(since_ms=2000), 100), Log("a", 1, 2)
-    old.is_old = True
+    search, old = AuditSearch(SearchAudit("key=k", since_ms=2000), 100), Log("a", 1, 2)
+    old.is_old, old.is_audited_key = True, False
     await search.run([old.node, Log("b", 1, 3).node])
     assert listed(search) == [("b", 3), ("a", 2)]
     assert search.report().notes == [

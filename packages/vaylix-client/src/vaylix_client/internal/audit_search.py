@@ -242,18 +242,15 @@ def _row(node: str, text: str) -> AuditRow:
 
 
 def _failure(node: _Progress) -> str:
-    if not node.failure:
-        return ""
-    if node.is_complete:
-        return f"newer records are not searched: {node.failure}"
-    return f"{'not searched' if node.oldest_ms is None else 'the search failed'}: {node.failure}"
+    what = "not searched" if node.oldest_ms is None else "the search failed"
+    what = "newer records are not searched" if node.is_complete else what
+    return f"{what}: {node.failure}" if node.failure else ""
 
 
 def _period(node: _Progress, since_ms: int) -> str:
     if node.oldest_ms is None:
-        return (
-            "" if node.failure else "the log is empty" if node.is_complete else "not searched yet"
-        )
+        state = "the log is empty" if node.is_complete else "not searched yet"
+        return "" if node.failure else state
     if not node.is_complete:
         return f"searched only back to {shown_time(node.oldest_ms)}"
     return f"the log begins at {shown_time(node.oldest_ms)}" if node.oldest_ms >= since_ms else ""
@@ -267,7 +264,7 @@ def _skipped(node: _Progress) -> str:
 
 def _limit(page: Mapping[str, str], text: str) -> str:
     parts = [] if "key" in page else [_OUTDATED]
-    if page["is_audited_key"] != "true" and (key := page.get("key", text)):
+    if page["is_audited_key"] != "true" and (key := page.get("key", "" if "=" in text else text)):
         key = json.dumps(key, ensure_ascii=False)
         parts += [f"writes to a key {key} are not recorded: no pattern of --audit-keys covers it"]
     return "; ".join(parts)
