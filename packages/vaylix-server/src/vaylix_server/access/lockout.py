@@ -23,8 +23,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_server.settings import Settings
-
 NAME_SCOPE_FACTOR = 3
 # The latest ones that a record keeps.
 GUESSES_MAX = 16
@@ -38,15 +36,6 @@ class LockoutPolicy:
     failures_max: int = 5
     lockout_seconds: int = 900
     records_max: int = 65_536
-
-    @classmethod
-    def of(cls, settings: Settings) -> LockoutPolicy:
-        """Return the limits that these settings ask for."""
-        return cls(
-            window_seconds=settings.auth_failure_window_seconds,
-            failures_max=settings.auth_failure_limit,
-            lockout_seconds=settings.auth_lockout_seconds,
-        )
 
 
 @dataclass(slots=True)

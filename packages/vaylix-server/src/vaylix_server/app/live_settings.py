@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_protocol import Capabilities, Compression, ConnectionSettings
 from vaylix_server.access import KeyCover
-from vaylix_server.access.lockout import LockoutPolicy
+from vaylix_server.access.authenticator import lockout_policy_of
 from vaylix_server.audit.trail import Retention
 from vaylix_server.limits.budget import budget_bytes
 from vaylix_server.limits.memory import container_limit
@@ -33,9 +33,9 @@ def follow_settings(services: Services, registry: SessionRegistry) -> None:
     services.audited_keys = audited_keys_of(settings)
     services.protocol_settings = protocol_settings_of(settings, is_member=cluster is not None)
     services.backups.retention.count = settings.backup_retain
-    services.authenticator.set_policy(LockoutPolicy.of(settings))
+    services.authenticator.set_policy(lockout_policy_of(settings))
     if cluster is not None:
-        cluster.lockout.set_policy(LockoutPolicy.of(settings))
+        cluster.lockout.set_policy(lockout_policy_of(settings))
     if trail is not None:
         trail.retention = Retention(settings.audit_rotate_bytes, settings.audit_retain_files)
         trail.blocks = settings.audit_fail_policy == "block"

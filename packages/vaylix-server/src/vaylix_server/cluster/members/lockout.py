@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.network.wire import StreamError
 from vaylix_protocol import ErrorCode
+from vaylix_server.access.authenticator import lockout_policy_of
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.cluster.dialect import PEER_NAME
 
@@ -47,7 +48,7 @@ class PeerLockout:
         self._now_ms = now_ms
         self._records_all = settings.audit_commands
         # The address is also the name, so that no failure counts against other addresses.
-        self._lockouts = LockoutTable(LockoutPolicy.of(settings))
+        self._lockouts = LockoutTable(lockout_policy_of(settings))
         self._admitted: deque[tuple[str, str, str]] = deque(maxlen=REMEMBERED_NODES_MAX)
 
     def set_policy(self, policy: LockoutPolicy) -> None:
