@@ -117,6 +117,32 @@ async def test_audited_keys_come_and_go_on_all_ports(tmp_path):
     assert keys == ["flags/during-own", "flags/during-redis", "flags/during-web", "flags/s"]
 
 
+async def test_a_search_names_the_time_before_a_key_was_audited(tmp_path):
+    async def skipped():
+        return dict((await site.own.ask(vtp.SearchAudit(text="flags/a"))).pairs)[b"skipped"]
+
+    async with serve(tmp_path) as site:
+        await site.reload(max_connections=99)
+        await site.reload(audit_keys="flags/*")
+        assert (await until(skipped)).count(b"that --audit-keys lacked until then") == 1
+
+
+async def test_the_audit_policy_and_the_timeouts_follow(tmp_path):
+    async with serve(tmp_path) as site:
+        await site.reload(
+            audit_fail_policy="block", handshake_timeout_seconds=1, transaction_max_seconds=1
+        )
+        assert site.services.audit.blocks
+        assert await site.own.ask(vtp.Multi()) == vtp.Ok()
+        await site.memory.connect().closed.wait()
+
+        async def has_expired():
+            await asyncio.sleep(0.1)
+            return getattr(await site.own.ask(vtp.Get(b"k")), "code", "") == "SRV-034"
+
+        await until(has_expired)
+
+
 async def test_a_rate_limit_comes_and_goes_on_all_ports(tmp_path):
     async with serve(tmp_path) as site:
         await site.reload(requests_per_second=1, request_burst=1)
@@ -186,6 +212,10 @@ async def test_the_audit_log_rotates_at_the_new_size(tmp_path):
         for number in range(30):
             await site.write(f"key{number}")
         await comes_true(lambda: [*tmp_path.glob("data/audit-*.log")])
+        first = min(tmp_path.glob("data/audit-*.log"))
+        for number in range(30):
+            await site.write(f"key{number}")
+        await comes_true(lambda: not first.exists())
 
 
 async def test_compression_is_offered_as_configured(tmp_path):
@@ -240,13 +270,26 @@ async def test_a_new_password_ends_the_old_one_and_outlasts_a_restart(tmp_path, 
         for password in (SECOND, THIRD):
             assert "warning" not in await file.reload(password=password)
             assert await admin.ask(vtp.Get(b"k")) == vtp.NotFound()
-        assert await file.reload(password="vaylix") == {
-            "applied": "none",
-            "pending_restart": "password",
-        }
+        assert "replaces no other" in (await file.reload(password="vaylix"))["warning"]
     async with serve_with(THIRD) as memory:
         await memory.login()
     assert "secret 123" not in (tmp_path / "data/audit.log").read_text()
+
+
+async def test_a_late_server_of_an_engine_does_not_undo_an_alter_user(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.app.new_password._WAIT_SECONDS", 0)
+    settings, plugins = Settings(password=FIRST, share_users=True, **ENGINE), [MemoryEngine()]
+    async with (
+        serve_in_memory(tmp_path / "a", settings, extra_plugins=plugins) as first,
+        serve_in_memory(tmp_path / "b", settings, extra_plugins=plugins) as late,
+    ):
+        await Configured(first.server).reload(password=SECOND)
+        await comes_true(lambda: "has the configured password" in first.output.getvalue())
+        admin = await first.login("vaylix", SECOND)
+        assert await admin.ask(vtp.AlterUserPassword("vaylix", THIRD)) == vtp.Ok()
+        assert "ALTER USER" in (await Configured(late.server).reload(password=SECOND))["warning"]
+        await comes_true(lambda: "keeps the password that was set" in late.output.getvalue())
+        await late.login("vaylix", THIRD)
 
 
 async def test_the_password_of_another_user_waits_for_the_restart(tmp_path):

@@ -24,6 +24,7 @@ from vaylix_tui.testing import open_console
 pytestmark = pytest.mark.medium
 
 SECRET, NEW = "Meadow-House-42", "Second-Secret-22"
+LONG_NAME = "x" * 300
 QUOTA = 'memory-quotas = "a/*=1MiB"\n'
 
 
@@ -42,6 +43,7 @@ def test_a_file_with_any_error_changes_nothing_and_health_says_so(tmp_path):
         "tls-min-version = '1.3'",
         "bind = '192.0.2.1'",
         "not TOML",
+        f"replication-password-file = '{LONG_NAME}'",
     )
     with (
         ServerProcess(tmp_path / "data", f"--config={config}") as server,
@@ -116,6 +118,14 @@ def test_a_pipe_is_not_read_again(tmp_path):
         assert client.reload_settings() == {"applied": "none"}
 
 
+async def test_other_things_reload_despite_any_error_in_the_settings(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        server.server.on_reload("certificate", lambda: "renewed")
+        Configured(server.server).wanted = KeyError("of a plugin")
+        assert (await (await server.login()).ask(vtp.ReloadSettings())).code == "SRV-030"
+        assert "certificate: renewed" in server.output.getvalue()
+
+
 async def test_an_embedded_server_says_that_it_has_no_file(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         assert "embedded" in (await (await server.login()).ask(vtp.ReloadSettings())).message
@@ -179,6 +189,25 @@ async def test_the_new_password_of_one_member_holds_at_all_and_admits_nodes(tmp_
             "r", password="Third-Secret-333", replication_upstream=address_of(follower)
         )
         await replica.wait_for_line("replica")
+
+
+async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.app.new_password._WAIT_SECONDS", 0)
+    async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
+        leader, *others = await cluster.roles()
+        file = Configured(leader.server)
+        for node in others:
+            await node.stop()
+        assert "waits for a leader" in (await file.reload(password=NEW))["warning"]
+        assert await file.reload() == {"applied": "password"}
+        await others[0].start(logs_in=False)
+        administrator = leader.server.services.cluster._administrator
+
+        async def is_reconciled():
+            return administrator._has_reported
+
+        await until(is_reconciled)
+        await leader.connect()
 
 
 async def test_the_console_reloads_all_nodes_and_shows_a_pending_restart(tmp_path):

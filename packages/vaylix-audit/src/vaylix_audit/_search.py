@@ -54,7 +54,9 @@ _HEAD: Final = re.compile(
 _BETWEEN_LINES: Final = b'}}\n{"audit_version":1,"sequence":'
 # An event that shows a hole. Logs of 0.19 and older have no `member_removed`.
 # The pattern begins within `event_type`, since a rare first byte halves the time of a scan.
-_HOLE: Final = re.compile(rb'ype":"(?:audit_events_lost|member_removed|cluster_remove)"')
+_HOLE: Final = re.compile(
+    rb'ype":"(?:audit_events_lost"|member_removed"|cluster_remove"|settings_reload".*"audit_keys":)'
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +72,8 @@ class SearchPage:
     # The time of the oldest of those records, as Unix time.
     oldest_ms: int | None
     # A description of each part that is damaged, missing or unreadable, and of each hole that the
-    # log has recorded in the period: dropped events, and the log of a removed member.
+    # log has recorded in the period: dropped events, the log of a removed member, and the time
+    # before a reload that has changed the audited keys.
     skipped: list[str]
 
 
@@ -235,6 +238,8 @@ def _hole(record: AuditRecord) -> str:
     details = record.event.details
     if "node_id" in details:
         return f"the log of {details['node_id']} before its removal from the cluster"
+    if "audit_keys" in details:
+        return f"writes before record {record.sequence} to keys that --audit-keys lacked until then"
     return f"{details.get('count')} of the events before record {record.sequence}, dropped"
 
 

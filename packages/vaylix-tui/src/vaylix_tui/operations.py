@@ -321,7 +321,8 @@ class Operations:
             return
         if not checked.warning:
             self.report_done(title)
-        self._console.read(title, format_reply(checked.reply, OutputMode.TABLE))
+        assert isinstance(checked.reply, vtp.Entries)
+        self._console.read(title, b"\n".join(map(b": ".join, checked.reply.pairs)).decode())
 
     def promote(self) -> None:
         """Make the selected node the leader."""

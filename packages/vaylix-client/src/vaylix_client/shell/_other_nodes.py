@@ -41,9 +41,13 @@ class OtherNodes:
         # By address. A server is asked once, since each request counts against the rate limit.
         self._topologies: dict[str, _Topology] = {}
 
+    @property
+    def _is_local(self) -> bool:
+        return self._settings().socket_path is not None
+
     def prepare(self, command: Command, *, in_transaction: bool) -> None:
         """Find the present nodes before a reload, whose new password may end the session."""
-        if isinstance(command, ReloadSettings) and not in_transaction:
+        if isinstance(command, ReloadSettings) and not (in_transaction or self._is_local):
             self._topologies.clear()
             with suppress(ClientError):
                 self._topology(self._settings().address)
@@ -56,6 +60,10 @@ class OtherNodes:
         is_wrong_file = is_reload and failure.endswith(f"({ErrorCode.INVALID_ARGUMENTS.code})")
         if not isinstance(command, COMMANDS) or (failure and not is_wrong_file):
             return Combined(reply, "", "")
+        if is_reload and self._is_local:
+            return Combined(
+                reply, "" if failure else "a local socket reloads only its own server", ""
+            )
         # Imported here, so that other commands start without its modules.
         from vaylix_client.shell import _node_reports as nodes  # noqa: PLC0415
 
@@ -66,7 +74,7 @@ class OtherNodes:
             return Combined(reply, "", f"only {settings.address} was reached: {error.message}")
         own = NodeReply(node, {}, {} if failure else call.decode(reply), failure)
         answers = [nodes.Answer(own, settings), *nodes.ask_other_hosts(settings, call, members)]
-        if is_reload and members and settings.socket_path is None:
+        if is_reload:
             answers = nodes.with_other_members(answers, call, members)
         replies = [each.reply for each in answers]
         # The URL may spell the address of a member otherwise, or name a load balancer.

@@ -35,7 +35,7 @@ async def adopt_password(services: Services) -> str | None:
         run.change = ReconcileAdmin(user, logged)
         services.write_path.submit(run)
         if isinstance(outcome := await owner.outcome, ErrorReply):
-            return f"the password has not changed: {outcome.message}; reload again"
+            return f"the password has not changed: {outcome.message}; the next start applies it"
         if services.engine is not None:
             services.engine.tend_soon()
     deadline = services.loop.time() + _WAIT_SECONDS

@@ -20,6 +20,7 @@ from copy import copy
 from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
+from vaylix_node.internal.system.background import start_task
 from vaylix_server.app.reloading import Reloader
 from vaylix_server.app.server import Server, compose
 from vaylix_server.errors import ServerError, SettingsError
@@ -155,7 +156,7 @@ async def _serve(
         server.services.reload = reloader.reload
         manager.ready(status := f"listening on {server.address}")
         manager.feed_watchdog(loop)
-        reloads = loop.create_task(_reload_at_each(hangups, reloader, manager, status))
+        reloads = start_task(_reload_at_each(hangups, reloader, manager, status))
         await stopping.wait()
         reloads.cancel()
         manager.stopping()

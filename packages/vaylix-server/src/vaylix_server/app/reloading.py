@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from vaylix_server.app.live_settings import follow_settings
 from vaylix_server.app.new_password import adopt_password
 from vaylix_server.app.startup_log import quota_warnings
-from vaylix_server.errors import ServerError
+from vaylix_server.errors import SettingsError
 from vaylix_server.settings import Configuration, Settings, flag_of
 from vaylix_server.settings.kinds import LIVE
 from vaylix_server.system.descriptors import fit_connections, provide_descriptors
@@ -54,7 +54,7 @@ class Reloader:
         self._lock = asyncio.Lock()
 
     async def reload(self, actor: str) -> dict[str, str]:
-        """Return the entries of the reply. After a `ServerError`, no setting has changed."""
+        """Return the entries of the reply. After a `SettingsError`, no setting has changed."""
         services = self._server.services
         # First, so that a typing error in the settings lets no certificate expire.
         self._server.reload()
@@ -62,13 +62,13 @@ class Reloader:
             try:
                 # A file on a network volume may hang.
                 read, changes, pending, warnings = await asyncio.to_thread(self._read)
-            except ServerError as error:
+            except Exception as error:  # Also of a plugin, or of a path that the system refuses.
                 services.log.error("server.reload", f"settings: not changed: {error}")  # noqa: TRY400
                 # Only the log has the cause, which may quote the file.
                 why = "the last reload has changed nothing; the log of the server says why"
                 services.problems.report(_PROBLEM, why)
                 self._audit(actor, {"result": "refused"})
-                raise
+                raise SettingsError(str(error)) from error
             services.problems.resolve(_PROBLEM)
             services.diagnostics.pending_restart = _names(pending)
             if changes:
@@ -101,24 +101,26 @@ class Reloader:
         }
         if services.engine is not None and services.engine.reloads_url:
             changed -= {"data_engine_url"} if new.data_engine_url_file else set()
+        warnings = []
+        if "password" in changed and new.uses_default_credentials:
+            changed.remove("password")
+            warnings.append("the default password replaces no other, also at a restart")
         pending = changed - _LIVE
-        if new.user != old.user or new.uses_default_credentials or old.disable_auth:
-            # The default password replaces no other, and one of another user must not.
+        if new.user != old.user or old.disable_auth:
             pending |= changed & {"password"}
         if pending:
             # Only then, since it reads the keys, which may have come from a pipe.
             self._check(new)
         changes = {name: getattr(new, name) for name in sorted(changed - pending)}
-        # The new values must also fit the old ones that wait for a restart.
-        warnings = (
-            self._server.check_effect(replace(services.settings, **changes)) if changes else []
-        )
+        if changes:
+            # The new values must also fit the old ones that wait for a restart.
+            warnings += self._server.check_effect(replace(services.settings, **changes))
         return read, changes, pending, warnings
 
     async def _apply(self, changes: dict[str, Any]) -> list[str]:
         """Return warnings, once all of the new values hold."""
-        services, old, warnings = self._server.services, self._in_force, []
-        self._in_force, running = replace(old, **changes), dict(changes)
+        services, warnings = self._server.services, []
+        self._in_force, running = replace(self._in_force, **changes), dict(changes)
         if (wanted := changes.get("max_connections")) is not None:
             is_default = wanted == Settings.max_connections
             running["max_connections"] = limit = fit_connections(wanted) if is_default else wanted
@@ -126,10 +128,8 @@ class Reloader:
         for settings in (services.settings, *services.port_settings):
             vars(settings).update(running)
         follow_settings(services, self._server.registry)
-        if "password" in changes and (warning := await adopt_password(services)):
-            # So that the next reload tries again.
-            self._in_force = replace(self._in_force, password=old.password)
-            warnings.append(warning)
+        if "password" in changes:
+            warnings.append(await adopt_password(services))
         while services.memory.count_step():  # noqa: ASYNC110 - each round does work.
             await asyncio.sleep(0)
         return [*filter(None, warnings), *quota_warnings(services)]

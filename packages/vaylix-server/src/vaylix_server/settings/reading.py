@@ -394,7 +394,7 @@ def _secret_in(path: Path, what: str) -> str:
 
 def _is_pipe(path: Path) -> bool:
     """Return whether a second reading would wait for ever, or find nothing."""
-    return path.is_fifo() or path.is_char_device()
+    return os.path.exists(path) and (path.is_fifo() or path.is_char_device())  # noqa: PTH110 - it raises nothing.
 
 
 def _read_secret_file(

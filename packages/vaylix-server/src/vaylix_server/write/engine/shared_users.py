@@ -230,6 +230,12 @@ class SharedUsers:
             self.accepts, settings.user, settings.password
         )
 
+    def _was_configured_last(self) -> bool:
+        """Return whether another server has made this change; an ALTER USER may have followed."""
+        last, settings = self._access.configured_admins[-1], self._settings
+        is_same_user = last.username == settings.user and not self.accepts("vaylix", "vaylix")
+        return is_same_user and verify_password(settings.password, last.password_hash)
+
     async def _reconcile_administrator(self, *, was_valid: bool) -> None:
         settings, own = self._settings, self._machine.access
         record = self._recorded or b""
@@ -240,6 +246,7 @@ class SharedUsers:
             if self._access.managed_admin is None or (
                 not settings.uses_default_credentials
                 and (self._recorded not in {None, b"", record} or self.accepts("vaylix", "vaylix"))
+                and not await asyncio.to_thread(self._was_configured_last)
             ):
                 phc = own.managed_hash or configured.password_hash
                 if was_valid:
