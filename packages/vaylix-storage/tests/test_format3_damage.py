@@ -212,6 +212,7 @@ def test_garbage_never_gives_anything_but_a_storage_error(files: dict[str, bytes
 @example(b"\xdd\xff\xff\xff\xff")
 @example(b"\xdf\xff\xff\xff\xff")
 @example(b"\xc6\xff\xff\xff\xff")
+@example(b"\x81\x80\x01")
 @settings(max_examples=300, deadline=None)
 def test_garbage_is_no_entry(data: bytes) -> None:
     with suppress(MalformedError):

@@ -11,14 +11,9 @@ import msgspec
 
 from vaylix_storage.format3._messagepack import (
     MalformedError,
-    Value,
-    as_bytes,
     as_fields,
-    as_list,
-    as_map,
-    as_signed,
-    as_text,
-    as_unsigned,
+    as_struct,
+    as_type,
     decode_value,
 )
 
@@ -81,7 +76,13 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
     operations: list[Operation]
 
 
-_ENTRY_FIELDS: Final = ("sequence", "term", "created_at_ms", "operations")
+_PAYLOADS: Final[dict[str, type[msgspec.Struct]]] = {
+    "Set": SetOperation,
+    "Delete": KeyOperation,
+    "Expire": ExpireOperation,
+    "Persist": KeyOperation,
+    "CheckInteger": AddOperation,
+}
 _DECODER: Final = msgspec.msgpack.Decoder(Entry)
 
 
@@ -98,47 +99,19 @@ def decode_entry(data: bytes) -> Entry:
 
 
 def _decode_tolerantly(data: bytes) -> Entry:
-    fields = as_fields(decode_value(data), _ENTRY_FIELDS)
-    try:
-        return Entry(
-            sequence=as_unsigned(fields["sequence"]),
-            term=as_unsigned(fields.get("term", 0)),
-            created_at_ms=as_unsigned(fields["created_at_ms"]),
-            operations=[_operation(value) for value in as_list(fields["operations"])],
-        )
-    except KeyError as error:
-        raise MalformedError(f"the field {error.args[0]!r} is missing") from None
+    fields = as_fields(decode_value(data), Entry.__struct_fields__)
+    if isinstance(operations := fields.get("operations"), list):
+        fields["operations"] = [_operation(value) for value in operations]
+    return as_type(fields, Entry)
 
 
-def _operation(value: Value) -> Operation:
+def _operation(value: object) -> object:
     if value == "Clear":
-        return "Clear"
-    variants = as_map(value)
+        return value
+    variants = as_type(value, dict[str, object])
     if len(variants) != 1:
         raise MalformedError("an operation has exactly one name")
     [(name, payload)] = variants.items()
-    if name == "Set":
-        fields = as_fields(payload, ("key", "value", "version"))
-        return OperationVariant(
-            Set=SetOperation(
-                key=as_text(fields["key"]),
-                value=as_bytes(fields["value"]),
-                version=as_unsigned(fields.get("version", 1)),
-            )
-        )
-    if name == "Expire":
-        fields = as_fields(payload, ("key", "expires_at_ms"))
-        expires_at_ms = as_unsigned(fields["expires_at_ms"])
-        return OperationVariant(
-            Expire=ExpireOperation(key=as_text(fields["key"]), expires_at_ms=expires_at_ms)
-        )
-    if name == "CheckInteger":
-        fields = as_fields(payload, ("key", "delta"))
-        delta = as_signed(fields["delta"])
-        return OperationVariant(CheckInteger=AddOperation(key=as_text(fields["key"]), delta=delta))
-    key = KeyOperation(key=as_text(as_fields(payload, ("key",))["key"]))
-    if name == "Delete":
-        return OperationVariant(Delete=key)
-    if name == "Persist":
-        return OperationVariant(Persist=key)
-    raise MalformedError(f"there is no operation {name!r}")
+    if name not in _PAYLOADS:
+        raise MalformedError(f"there is no operation {name!r}")
+    return {name: as_struct(payload, _PAYLOADS[name])}

@@ -8,11 +8,9 @@ from vaylix_storage.errors import ManifestDamageError
 from vaylix_storage.format3._files import read_whole
 from vaylix_storage.format3._messagepack import (
     MalformedError,
-    Value,
     as_bytes,
     as_fields,
-    as_list,
-    as_text,
+    as_type,
     decode_value,
 )
 
@@ -30,7 +28,7 @@ def load_secrets(path: Path, vfs: Vfs) -> dict[bytes, str]:
     content = read_whole(path, vfs)
     try:
         fields = as_fields(decode_value(content), ("active", "previous"))
-        keys = [fields["active"], *as_list(fields["previous"])]
+        keys = [fields["active"], *as_type(fields["previous"], list[object])]
         # The active key comes last, so that it wins if an id is there twice.
         return dict(_key(key) for key in reversed(keys))
     except (MalformedError, KeyError) as error:
@@ -42,9 +40,9 @@ def load_secrets(path: Path, vfs: Vfs) -> dict[bytes, str]:
         ) from error
 
 
-def _key(value: Value) -> tuple[bytes, str]:
+def _key(value: object) -> tuple[bytes, str]:
     fields = as_fields(value, ("id", "secret", "created_at_ms"))
     key_id = as_bytes(fields["id"])
     if len(key_id) != _KEY_ID_BYTES:
         raise MalformedError("a key id has 16 bytes")
-    return key_id, as_text(fields["secret"])
+    return key_id, as_type(fields["secret"], str)

@@ -23,11 +23,9 @@ from vaylix_storage.format3._files import read_whole
 from vaylix_storage.format3._log import lost_keyring
 from vaylix_storage.format3._messagepack import (
     MalformedError,
-    Value,
-    as_bytes,
     as_fields,
-    as_map,
-    as_unsigned,
+    as_struct,
+    as_type,
     decode_value,
 )
 from vaylix_storage.keyspace._entry import Entry as StoredEntry
@@ -71,9 +69,13 @@ class Snapshot(msgspec.Struct, frozen=True):
 class Manifest(msgspec.Struct, frozen=True):
     """The manifest of a snapshot: its last entry, size and CRC-32 unsealed."""
 
-    last_sequence: int
-    size_bytes: int
-    checksum: int
+    last_sequence: _Unsigned = msgspec.field(name="last_snapshot_sequence")
+    size_bytes: _Unsigned = msgspec.field(name="snapshot_size_bytes")
+    checksum: _Unsigned = msgspec.field(name="snapshot_checksum")
+
+
+class _Versioned(msgspec.Struct, frozen=True):
+    storage_format_version: _Unsigned
 
 
 class _Stored(msgspec.Struct, frozen=True, gc=False):
@@ -171,7 +173,7 @@ def _load_manifest(path: Path, vfs: Vfs, warn: Callable[[str], None]) -> Manifes
     content = read_whole(path, vfs)
     try:
         fields = as_fields(decode_value(content), _MANIFEST_FIELDS)
-        version = as_unsigned(fields["storage_format_version"])
+        version = as_type(fields, _Versioned).storage_format_version
         if version > _FORMAT_VERSION:
             raise ForeignFormatError(
                 f"the manifest has storage format {version}",
@@ -182,12 +184,8 @@ def _load_manifest(path: Path, vfs: Vfs, warn: Callable[[str], None]) -> Manifes
         if version < _FORMAT_VERSION:
             warn(f"{path} is of storage format {version} and is ignored")
             return None
-        return Manifest(
-            as_unsigned(fields["last_snapshot_sequence"]),
-            as_unsigned(fields["snapshot_size_bytes"]),
-            as_unsigned(fields["snapshot_checksum"]),
-        )
-    except (MalformedError, KeyError) as error:
+        return as_type(fields, Manifest)
+    except MalformedError as error:
         raise ManifestDamageError(
             f"the manifest cannot be decoded: {error}",
             path=path,
@@ -200,7 +198,7 @@ def _decode(content: bytes) -> Snapshot:
     try:
         state = _DECODER.decode(content)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return _decode_tolerantly(content)
+        state = _decode_tolerantly(content)
     entries = {
         key.encode(): StoredEntry(stored.value, stored.version, stored_expiry(stored.expires_at_ms))
         for key, stored in state.data.items()
@@ -209,34 +207,14 @@ def _decode(content: bytes) -> Snapshot:
     return Snapshot(entries, metadata.last_applied_sequence, metadata.updated_at_ms)
 
 
-def _decode_tolerantly(content: bytes) -> Snapshot:
-    try:
-        state = as_map(decode_value(content))
-        data = as_map(state["data"])
-        metadata = as_fields(state["metadata"], _METADATA_FIELDS)
-        if "expirations" in state:
-            expirations = as_map(state["expirations"])
-            entries = {
-                key.encode(): StoredEntry(as_bytes(value), 1, _expiry(expirations.get(key)))
-                for key, value in data.items()
-            }
-        else:
-            entries = {key.encode(): _stored(value) for key, value in data.items()}
-        return Snapshot(
-            entries,
-            as_unsigned(metadata["last_applied_sequence"]),
-            as_unsigned(metadata.get("updated_at_ms", 0)),
-        )
-    except KeyError as error:
-        raise MalformedError(f"the field {error.args[0]!r} is missing") from None
-
-
-def _stored(value: Value) -> StoredEntry:
-    fields = as_fields(value, ("value", "expires_at_ms", "version"))
-    expires_at_ms = _expiry(fields.get("expires_at_ms"))
-    version = as_unsigned(fields.get("version", 1))
-    return StoredEntry(as_bytes(fields["value"]), version, expires_at_ms)
-
-
-def _expiry(value: Value) -> int:
-    return stored_expiry(None if value is None else as_unsigned(value))
+def _decode_tolerantly(content: bytes) -> _State:
+    state = as_type(decode_value(content), dict[str, object])
+    data = as_type(state.get("data"), dict[str, object])
+    if "expirations" in state:
+        # Format 2 has bare values, and keeps their expiries apart.
+        expirations = as_type(state["expirations"], dict[str, object])
+        data = {key: [value, expirations.get(key)] for key, value in data.items()}
+    return _State(
+        {key: as_struct(value, _Stored) for key, value in data.items()},
+        as_type(as_fields(state.get("metadata"), _METADATA_FIELDS), _Metadata),
+    )
