@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from support.crashes import Arm, stops
 from vaylix_storage import (
     Batch,
     DataDirectory,
+    Engine,
     FileKeyProvider,
     HardState,
     Keyring,
@@ -62,7 +64,6 @@ def build(
     vfs: MemoryVfs,
     *batches: Batch,
     meta: SnapshotMeta = META,
-    hard_state: HardState | None = None,
     finish: bool = True,
 ) -> BuiltDirectory:
     built = build_directory(
@@ -71,7 +72,6 @@ def build(
             meta,
             [keyspace_section(keyspace_of(a=b"1", b=b"2")), Section("state", STATE)],
             batches,
-            hard_state,
         ),
         vfs=vfs,
         provider=provider_of(vfs),
@@ -101,10 +101,10 @@ def open_log(vfs: MemoryVfs, meta: SnapshotMeta = META) -> Log:
     return Log.open(directory.wal_path, vfs=vfs, keyring=keyring, options=options)
 
 
-def read_sections(vfs: MemoryVfs) -> dict[str, list[bytes]]:
+def read_sections(vfs: MemoryVfs, built: BuiltDirectory) -> dict[str, list[bytes]]:
     found: dict[str, list[bytes]] = {}
     read_back(
-        NEW,
+        built,
         vfs=vfs,
         provider=provider_of(vfs),
         on_chunk=lambda name, plain: found.setdefault(name, []).append(plain),
@@ -117,7 +117,7 @@ def test_a_directory_holds_its_state_and_the_log_begins_after_it() -> None:
     built = build(vfs)
     vfs.power_cut()
     assert built.last_index == 41
-    assert read_sections(vfs)["state"] == [plain for plain, _ in STATE]
+    assert read_sections(vfs, built)["state"] == [plain for plain, _ in STATE]
     assert [part.item_count for part in built.snapshot.sections] == [2, 3]
     vfs.power_cut()
     log = open_log(vfs)
@@ -139,10 +139,17 @@ def test_batches_follow_the_state() -> None:
     assert log.hard_state == HardState(term=8, commit=50)
 
 
-def test_the_hard_state_may_be_given() -> None:
+def test_a_directory_of_another_build_is_noticed_when_it_is_read_back() -> None:
     vfs = MemoryVfs()
-    build(vfs, make_batch(42), hard_state=HardState(9, b"me", 43))
-    assert open_log(vfs).hard_state == HardState(9, b"me", 43)
+    built = build(vfs, make_batch(42))
+    for other in (
+        build(MemoryVfs(), make_batch(42, b"another")),
+        build(MemoryVfs(), make_batch(42), make_batch(45)),
+        replace(built, snapshot=replace(built.snapshot, end_tag=bytes(16))),
+    ):
+        with pytest.raises(CorruptionError, match="not what is read back"):
+            read_sections(vfs, other)
+    read_sections(vfs, built)
 
 
 def test_an_empty_history_is_a_history() -> None:
@@ -206,7 +213,7 @@ def test_damage_is_noticed_when_it_is_read_back() -> None:
     content[300] ^= 1
     vfs.overwrite(built.snapshot.path, bytes(content))
     with pytest.raises(CorruptionError):
-        read_sections(vfs)
+        read_sections(vfs, built)
 
 
 def test_more_may_be_added_before_it_is_finished() -> None:
@@ -244,5 +251,7 @@ def test_a_stop_at_every_call_leaves_nothing_that_looks_whole_and_is_not(
             vfs.power_cut()
         assert list(open_log(vfs).read(42)) == [make_batch(42)]
         vfs.kill()
-        assert read_sections(vfs)["state"] == [plain for plain, _ in STATE]
+        reader = Engine.open(NEW, vfs=vfs, provider=provider_of(vfs), now_ms=0).open_snapshot()
+        state = [plain for name, plain in reader.chunks() if name == "state"]
+        assert state == [plain for plain, _ in STATE]
     assert attempt.call > 30

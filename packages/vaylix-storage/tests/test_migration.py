@@ -8,7 +8,7 @@ import json
 import shutil
 import stat
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import msgspec
@@ -17,7 +17,6 @@ import pytest
 from support.container_disk import ContainerDisk
 from support.crashes import Arm, stops
 from vaylix_storage import Batch, DataDirectory, Entry, FileKeyProvider, Keyspace, RealVfs, Vfs
-from vaylix_storage.directory._builder import read_back
 from vaylix_storage.directory._engine import Engine
 from vaylix_storage.directory._staging import walk_files
 from vaylix_storage.errors import (
@@ -119,19 +118,15 @@ def files_of(path: Path, vfs: MemoryVfs) -> dict[str, bytes]:
 
 def contents_of(path: Path, vfs: Vfs) -> tuple[dict[bytes, Entry], int, bytes]:
     """Return keys, last index and access section of a migrated directory."""
-    keyspace = Keyspace()
-    access = b""
-
-    def on_chunk(name: str, plain: bytes) -> None:
-        nonlocal access
-        if name == "keyspace":
-            load_keyspace_chunk(keyspace, plain)
-        else:
-            access += plain
-
-    _, last_index = read_back(path, vfs=vfs, provider=provider_in(path, vfs), on_chunk=on_chunk)
-    entries = keyspace.table.entries()
-    return entries, last_index, access
+    keyspace, access = Keyspace(), b""
+    engine = Engine.open(path, vfs=vfs, provider=provider_in(path, vfs), now_ms=0)
+    with closing(engine), closing(engine.open_snapshot()) as reader:
+        for name, plain in reader.chunks():
+            if name == "keyspace":
+                load_keyspace_chunk(keyspace, plain)
+            else:
+                access += plain
+    return keyspace.table.entries(), engine.log.last_index, access
 
 
 # What comes along

@@ -7,6 +7,7 @@ from copy import deepcopy
 from itertools import count
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from support.sample_history import (
@@ -21,7 +22,7 @@ from support.sample_history import (
     small_history,
     state_of,
 )
-from vaylix_storage import Batch
+from vaylix_storage import Batch, HardState, Log
 from vaylix_storage.errors import (
     CorruptionError,
     DirectoryLockedError,
@@ -30,7 +31,6 @@ from vaylix_storage.errors import (
     StorageError,
 )
 from vaylix_storage.offline.pitr import Point, RestoreOptions, restore
-from vaylix_storage.offline.pitr._plan import RestorePlan
 from vaylix_storage.testing import SURVIVALS, MemoryVfs, SimulatedCrash, Survival
 
 STAGING = Path("/node/restored.restoring")
@@ -222,22 +222,17 @@ def test_an_entry_that_is_not_written_as_it_was_read_is_found(
 ) -> None:
     vfs = MemoryVfs()
     small_history(vfs)
-    original = RestorePlan._batches
+    append = Log.append
 
-    def altered(self: RestorePlan) -> list[Batch]:
-        batches = list(original(self))
-        last = batches[-1]
-        batches[-1] = Batch.create(
-            first_index=last.first_index,
-            count=last.count,
-            term=last.term,
-            kind=last.kind,
-            timestamp_ms=last.timestamp_ms,
-            payload=last.payload[:-1],
-        )
-        return batches
+    def altered(log: Log, batches: list[Batch], hard_state: HardState | None = None) -> None:
+        if batches:
+            fields = msgspec.structs.asdict(batches[-1])
+            del fields["checksum"]
+            fields["payload"] = fields["payload"][:-1]
+            batches = [*batches[:-1], Batch.create(**fields)]
+        append(log, batches, hard_state)
 
-    monkeypatch.setattr(RestorePlan, "_batches", altered)
+    monkeypatch.setattr(Log, "append", altered)
     with pytest.raises(CorruptionError, match="not what is read back"):
         restore_to(vfs, Point(sequence=20))
     assert not vfs.exists(TARGET)

@@ -15,16 +15,22 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME, MANIFEST_NAME
+from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME, MANIFEST_NAME, SNAPSHOTS_NAME
 from vaylix_storage.directory._directory import DataDirectory, NodeIdentity
 from vaylix_storage.directory._staging import begin_building
 from vaylix_storage.errors import CorruptionError, FileSystemError, file_errors
-from vaylix_storage.format._batch import Batch, HardState
+from vaylix_storage.format._batch import IDENTITY, Batch, HardState
 from vaylix_storage.keys._keyring import Keyring
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceDump
 from vaylix_storage.log._log import Log
 from vaylix_storage.log._options import LogBase, LogOptions, SyncPolicy
-from vaylix_storage.snapshot._manifest import Manifest, ManifestEntry, load_manifest, store_manifest
+from vaylix_storage.snapshot._manifest import (
+    Manifest,
+    ManifestEntry,
+    load_manifest,
+    snapshot_name,
+    store_manifest,
+)
 from vaylix_storage.snapshot._snapshot import SnapshotInfo, SnapshotReader, SnapshotWriter
 
 if TYPE_CHECKING:
@@ -53,25 +59,21 @@ class Section(NamedTuple):
 
 
 class NewHistory(NamedTuple):
-    """The content of a new directory: a state at an index, and the entries after it.
-
-    Without a hard state, that of a node which has committed all of it is written.
-    """
+    """The content of a new directory: a state at an index, and the committed entries after it."""
 
     meta: SnapshotMeta
     sections: Iterable[Section]
     batches: Iterable[Batch] = ()
-    hard_state: HardState | None = None
 
 
 class BuiltDirectory(msgspec.Struct, frozen=True):
-    """The result of a build. `digests` are SHA-256 over all chunks of each section, by its name."""
+    """The result of a build. `log_digest` is the SHA-256 of all batches after the snapshot."""
 
     path: Path
     identity: NodeIdentity
     snapshot: SnapshotInfo
     last_index: int
-    digests: dict[str, bytes]
+    log_digest: bytes
 
 
 def keyspace_section(keyspace: Keyspace) -> Section:
@@ -115,24 +117,25 @@ def build_directory(
             keyring = directory.open_keyring(
                 provider, created_at_ms=history.meta.created_at_ms, random_bytes=random_bytes
             )
-            snapshot, digests = _write_snapshot(directory, keyring, vfs, history, random_bytes)
-            last_index = _write_log(directory, keyring, vfs, history, random_bytes)
-    return BuiltDirectory(path, directory.identity, snapshot, last_index, digests)
+            snapshot = _write_snapshot(directory, keyring, vfs, history, random_bytes)
+            last_index, digest = _write_log(directory, keyring, vfs, history, random_bytes)
+    return BuiltDirectory(path, directory.identity, snapshot, last_index, digest)
 
 
 def read_back(
-    path: Path,
+    built: BuiltDirectory,
     *,
     vfs: Vfs,
     provider: KeyProvider,
-    on_chunk: Callable[[str, bytes], None],
-    on_batch: Callable[[Batch], None] | None = None,
-) -> tuple[SnapshotMeta, int]:
-    """Open a directory that was built as a node would, and read all of it back from the files.
+    on_chunk: Callable[[str, bytes], None] = lambda _section, _plain: None,
+    on_batch: Callable[[Batch], None] = lambda _batch: None,
+) -> None:
+    """Open a directory that was built as a node would, and compare all of it with what was written.
 
-    `on_chunk` gets section and chunk, `on_batch` each batch after the snapshot, in order. Returns
-    the metadata of the snapshot, and the last index of the log. Raises subclasses of StorageError.
+    `on_chunk` gets section and chunk, `on_batch` each batch after the snapshot, in order. Raises
+    CorruptionError for a difference, and other subclasses of StorageError.
     """
+    path, digest = built.path, hashlib.sha256()
     with (
         file_errors("cannot read back", path),
         closing(DataDirectory.open(path, vfs=vfs, is_being_built=True)) as directory,
@@ -141,10 +144,14 @@ def read_back(
         entry = load_manifest(
             path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=directory.timeline
         ).current
-        if entry is None:
-            raise CorruptionError("the snapshot is missing", path=path, offset=0)
+        # The tag identifies the end chunk, with whose digest the reader compares all chunks.
+        if entry is None or (entry.meta, entry.end_tag) != (
+            built.snapshot.meta,
+            built.snapshot.end_tag,
+        ):
+            raise not_as_written(path)
         reader = SnapshotReader.open(
-            _snapshot_path(path, entry.meta),
+            built.snapshot.path,
             vfs=vfs,
             keyring=keyring,
             timeline=directory.timeline,
@@ -157,33 +164,30 @@ def read_back(
         base = LogBase(entry.meta.index, entry.meta.term, installed=False)
         log = _open_log(directory, keyring, vfs, base, os.urandom, must_exist=True)
         try:
-            if on_batch is not None:
-                for batch in log.read(entry.meta.index + 1):
-                    on_batch(batch)
+            for batch in log.read(entry.meta.index + 1):
+                _note(digest, batch)
+                on_batch(batch)
             log.close()
         finally:
             log.abandon()
-        return reader.meta, log.last_index
+    if (log.last_index, digest.digest()) != (built.last_index, built.log_digest):
+        raise not_as_written(path)
 
 
-def _snapshot_path(path: Path, meta: SnapshotMeta) -> Path:
-    return path / "snapshots" / f"{meta.index}.snapshot"
+def not_as_written(path: Path) -> CorruptionError:
+    """Return the error for a built directory that does not hold what it was given."""
+    return CorruptionError(
+        "what was written is not what is read back",
+        path=path,
+        offset=0,
+        remedy="check the disk and the memory of this machine; the original is untouched",
+    )
 
 
-def _digested(sections: Iterable[Section], digests: dict[str, bytes]) -> Iterator[Section]:
-    """Pass sections on and note what was in each."""
-    for name, chunks in sections:
-        digest = hashlib.sha256()
-        yield Section(name, _noted(chunks, digest))
-        digests[name] = digest.digest()
-
-
-def _noted(
-    chunks: Iterable[tuple[bytes, int]], digest: hashlib._Hash
-) -> Iterator[tuple[bytes, int]]:
-    for plain, item_count in chunks:
-        digest.update(plain)
-        yield plain, item_count
+def _note(digest: hashlib._Hash, batch: Batch) -> None:
+    identity = (batch.first_index, batch.count, batch.term, batch.kind, batch.timestamp_ms)
+    digest.update(IDENTITY.pack(*identity))
+    digest.update(batch.payload)
 
 
 def _write_snapshot(
@@ -192,10 +196,9 @@ def _write_snapshot(
     vfs: Vfs,
     history: NewHistory,
     random_bytes: Callable[[int], bytes],
-) -> tuple[SnapshotInfo, dict[str, bytes]]:
+) -> SnapshotInfo:
     meta = history.meta
-    path = _snapshot_path(directory.path, meta)
-    digests: dict[str, bytes] = {}
+    path = directory.path / SNAPSHOTS_NAME / snapshot_name(meta.index)
     vfs.make_directory(path.parent)
     writer = SnapshotWriter.create(
         path,
@@ -206,7 +209,7 @@ def _write_snapshot(
         random_bytes=random_bytes,
     )
     try:
-        for name, chunks in _digested(history.sections, digests):
+        for name, chunks in history.sections:
             writer.begin_section(name)
             for plain, item_count in chunks:
                 writer.add(plain, item_count)
@@ -223,7 +226,7 @@ def _write_snapshot(
     )
     manifest = Manifest(directory.timeline, (entry,))
     store_manifest(directory.path / MANIFEST_NAME, manifest, vfs=vfs, keyring=keyring)
-    return info, digests
+    return info
 
 
 def _write_log(
@@ -232,8 +235,9 @@ def _write_log(
     vfs: Vfs,
     history: NewHistory,
     random_bytes: Callable[[int], bytes],
-) -> int:
-    meta = history.meta
+) -> tuple[int, bytes]:
+    """Return the last index, and the digest of the batches."""
+    meta, digest = history.meta, hashlib.sha256()
     base = LogBase(meta.index, meta.term, installed=True)
     log = _open_log(directory, keyring, vfs, base, random_bytes, must_exist=False)
     directory.mark_log_begun()
@@ -242,6 +246,7 @@ def _write_log(
         frame: list[Batch] = []
         frame_bytes = 0
         for batch in history.batches:
+            _note(digest, batch)
             frame.append(batch)
             frame_bytes += len(batch.payload)
             term = batch.term
@@ -249,13 +254,13 @@ def _write_log(
                 log.append(frame)
                 frame, frame_bytes = [], 0
         log.append(frame)
-        log.append((), history.hard_state or HardState(term=term, commit=log.last_index))
+        log.append((), HardState(term=term, commit=log.last_index))
         log.sync()
         log.close()
     except BaseException:
         log.abandon()
         raise
-    return log.last_index
+    return log.last_index, digest.digest()
 
 
 def _open_log(

@@ -35,6 +35,7 @@ from vaylix_storage.directory._builder import (
     Section,
     build_directory,
     keyspace_section,
+    not_as_written,
     read_back,
 )
 from vaylix_storage.directory._directory import lock_directory, read_identity
@@ -58,7 +59,7 @@ from vaylix_storage.errors import (
     file_errors,
 )
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.format3._comparing import ReadBack, keyspace_of
+from vaylix_storage.format3._comparing import holds, keyspace_of
 from vaylix_storage.format3._copied_files import (
     Inventory,
     carried_bytes,
@@ -69,6 +70,8 @@ from vaylix_storage.format3._copied_files import (
 from vaylix_storage.format3._files import read_whole
 from vaylix_storage.format3._mounted import is_migrated_within, move_down, move_up, remove_emptied
 from vaylix_storage.format3._reading import Format3Contents, is_format3, read_directory
+from vaylix_storage.keyspace._keyspace import Keyspace
+from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceLoader
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -76,7 +79,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Lock, Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
-    from vaylix_storage.keyspace._keyspace import Keyspace
 
 
 _REPORT_NAME: Final = "migration.json"
@@ -397,26 +399,18 @@ class _Migration:
         self, built: BuiltDirectory, provider: KeyProvider, contents: Format3Contents
     ) -> None:
         """Read everything back from the disk and compare it with what was read before."""
-        key_count = len(contents.entries)
-        back = ReadBack()
+        keyspace = Keyspace()
+        loader = KeyspaceLoader(keyspace)
 
         def on_chunk(name: str, plain: bytes) -> None:
-            back.on_chunk(name, plain, is_keyspace=name == KEYSPACE_SECTION)
-            self._hooks.progress("verifying", back.key_count, key_count)
+            if name == KEYSPACE_SECTION:
+                loader.add(plain)
+            self._hooks.progress("verifying", loader.key_count, len(contents.entries))
 
-        meta, last_index = read_back(self._new, vfs=self._vfs, provider=provider, on_chunk=on_chunk)
-        if (
-            meta != built.snapshot.meta
-            or last_index != contents.last_sequence
-            or back.digests(built.digests) != built.digests
-            or not back.holds(contents)
-        ):
-            raise CorruptionError(
-                "what was written is not what is read back",
-                path=built.snapshot.path,
-                offset=0,
-                remedy="check the disk and the memory of this machine; the original is untouched",
-            )
+        read_back(built, vfs=self._vfs, provider=provider, on_chunk=on_chunk)
+        loader.finish()
+        if not holds(keyspace, contents):
+            raise not_as_written(built.snapshot.path)
 
     def _report(
         self, contents: Format3Contents, before: Inventory, carried: tuple[str, ...]

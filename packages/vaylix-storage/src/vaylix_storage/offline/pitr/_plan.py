@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from contextlib import closing
 from itertools import groupby
 from operator import itemgetter
@@ -14,6 +13,7 @@ from vaylix_storage.directory._builder import (
     BuiltDirectory,
     NewHistory,
     Section,
+    not_as_written,
     read_back,
 )
 from vaylix_storage.errors import (
@@ -22,7 +22,7 @@ from vaylix_storage.errors import (
     KeyringError,
     StorageError,
 )
-from vaylix_storage.format._batch import IDENTITY, Batch, BatchKind
+from vaylix_storage.format._batch import Batch, BatchKind
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.offline._times import time_text
 from vaylix_storage.offline.pitr._coverage import Shortfall, refusal_of, remedy_for_seconds
@@ -52,8 +52,6 @@ class RestorePlan:
         self._history = history
         self._options = options
         self._sections: tuple[SectionCounts, ...] = ()
-        # Over all batches that were taken.
-        self.digest = hashlib.sha256()
         self.index = self._resolve(point)
         self.base = self._choose_base()
         self._last_index = self.index
@@ -121,41 +119,19 @@ class RestorePlan:
 
     def verify(self, built: BuiltDirectory, vfs: Vfs, provider: KeyProvider) -> None:
         """Open what was built as a node would, and read all of it back."""
-        seen: dict[str, hashlib._Hash] = {}
-        digest = hashlib.sha256()
         advance = self._progress_reporter(
             "verifying", self._chunk_count + self.index - self._base_index
         )
         advance(0)
-
-        def on_chunk(name: str, plain: bytes) -> None:
-            seen.setdefault(name, hashlib.sha256()).update(plain)
-            advance(1)
-
-        def on_batch(batch: Batch) -> None:
-            _note(digest, batch)
-            advance(batch.count)
-
-        meta, last_index = read_back(
-            built.path, vfs=vfs, provider=provider, on_chunk=on_chunk, on_batch=on_batch
+        read_back(
+            built,
+            vfs=vfs,
+            provider=provider,
+            on_chunk=lambda _section, _plain: advance(1),
+            on_batch=lambda batch: advance(batch.count),
         )
-        # A section without chunks is not read back, and has nothing to compare.
-        wanted = {
-            part.name: built.digests[part.name] for part in self._sections if part.name in seen
-        }
-        if (
-            meta != built.snapshot.meta
-            or last_index != self._last_index
-            or {name: part.digest() for name, part in seen.items()} != wanted
-            or any(part.chunk_count and part.name not in seen for part in self._sections)
-            or digest.digest() != self.digest.digest()
-        ):
-            raise CorruptionError(
-                "what was written is not what is read back",
-                path=built.path,
-                offset=0,
-                remedy="check the disk and the memory of this machine; the source is untouched",
-            )
+        if (built.last_index, built.snapshot.sections) != (self._last_index, self._sections):
+            raise not_as_written(built.path)
 
     @property
     def _chunk_count(self) -> int:
@@ -180,14 +156,13 @@ class RestorePlan:
         for found in self._history.batches(self._base_index, self.index):
             batch = self._restored(found)
             term, timestamp_ms = batch.term, batch.timestamp_ms
-            _note(self.digest, batch)
             self._options.on_batch(batch)
             yield batch
             advance(batch.count)
         epilogue = self._options.epilogue
         for kind, payload in epilogue(self._history.batches_after(self.index)) if epilogue else ():
             self._last_index += 1
-            batch = Batch.create(
+            yield Batch.create(
                 first_index=self._last_index,
                 count=1,
                 term=term,
@@ -195,8 +170,6 @@ class RestorePlan:
                 timestamp_ms=timestamp_ms,
                 payload=payload,
             )
-            _note(self.digest, batch)
-            yield batch
 
     def _restored(self, batch: Batch) -> Batch:
         """Return a batch as the new history has it: cut at the point, and without old members."""
@@ -252,12 +225,6 @@ class RestorePlan:
         span = f"from {since} to {time_text(window.latest_timestamp_ms)}"
         shortfall = Shortfall(f"{what} cannot be restored; the window is {window}, {span}", remedy)
         return refusal_of(shortfall, self._source, self._history, point, self._options)
-
-
-def _note(digest: hashlib._Hash, batch: Batch) -> None:
-    identity = (batch.first_index, batch.count, batch.term, batch.kind, batch.timestamp_ms)
-    digest.update(IDENTITY.pack(*identity))
-    digest.update(batch.payload)
 
 
 def _reported(
