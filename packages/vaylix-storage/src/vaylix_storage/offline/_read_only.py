@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import errno
 from contextlib import closing
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
+from vaylix_storage._vfs import file_size
 from vaylix_storage.offline.progress import no_progress
 
 if TYPE_CHECKING:
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import File, Lock, Vfs
     from vaylix_storage.offline.progress import Progress
+
+_READ_ONLY: Final = "the file system is read-only"
 
 
 class ReadOnlyVfs:
@@ -67,47 +70,11 @@ class ReadOnlyVfs:
         """Prevent that a file is locked."""
         return self._vfs.lock_shared(path)
 
-    def create(self, path: Path) -> File:
-        """Refuse."""
-        _refuse(path)
+    def _refuse(self, *arguments: object, **_named: object) -> NoReturn:
+        raise OSError(errno.EROFS, _READ_ONLY, *map(str, arguments[:1]))
 
-    def make_directory(self, path: Path) -> None:
-        """Refuse."""
-        _refuse(path)
-
-    def remove_directory(self, path: Path) -> None:
-        """Refuse."""
-        _refuse(path)
-
-    def rename(self, source: Path, target: Path) -> None:
-        """Refuse."""
-        del target
-        _refuse(source)
-
-    def unlink(self, path: Path) -> None:
-        """Refuse."""
-        _refuse(path)
-
-    def sync_directory(self, path: Path) -> None:
-        """Refuse."""
-        _refuse(path)
-
-    def set_mode(self, path: Path, mode: int) -> None:
-        """Refuse."""
-        del mode
-        _refuse(path)
-
-    def lock(self, path: Path) -> Lock:
-        """Refuse."""
-        _refuse(path)
-
-
-def _refuse(path: Path) -> NoReturn:
-    raise OSError(errno.EROFS, "the file system is read-only", str(path))
-
-
-def _refusal() -> OSError:
-    return OSError(errno.EROFS, "the file system is read-only")
+    create = make_directory = remove_directory = rename = unlink = _refuse
+    sync_directory = set_mode = lock = _refuse
 
 
 class _Unwritable:
@@ -115,20 +82,10 @@ class _Unwritable:
 
     __slots__ = ()
 
-    def write_at(self, offset: int, data: bytes) -> None:
-        del offset, data
-        raise _refusal()
+    def _refuse(self, *_arguments: object, **_named: object) -> NoReturn:
+        raise OSError(errno.EROFS, _READ_ONLY)
 
-    def allocate(self, offset: int, size: int) -> bool:
-        del offset, size
-        raise _refusal()
-
-    def give_back(self, size: int) -> None:
-        del size
-        raise _refusal()
-
-    def sync(self) -> None:
-        raise _refusal()
+    write_at = allocate = give_back = sync = _refuse
 
 
 class _ReadFile(_Unwritable):
@@ -210,8 +167,7 @@ class ReopenedFile(_Unwritable):
             return file.read_at(offset, size)
 
     def size(self) -> int:
-        with closing(self._vfs.open(self._path)) as file:
-            return file.size()
+        return file_size(self._vfs, self._path)
 
     def close(self) -> None:
         pass
