@@ -1,15 +1,11 @@
 """The keyring: the storage keys, each wrapped by a key provider, in `keyring.bin`.
 
-    0   8  magic "VAYLIXK4"
-    8   4  body bytes, little endian
-    12  n  body, MessagePack: [active key id, [[key id, created ms, provider, wrapped key], ...]]
-    ..  32 HMAC-SHA-256 of everything before, by a key derived from the active storage key
-    ..  4  CRC-32 of everything before, little endian
+It is a `SignedFile`, signed by the active storage key. Its body is
+[active key id, [[key id, created ms, provider, wrapped key], ...]].
 
-The CRC distinguishes damage from a wrong key. The HMAC keeps an attacker without the keys from
-choosing which of them is active. While a rewrap is under way, the body lists each key twice,
-wrapped in the old way and then in the new one; a reader takes the first entry that its provider can
-open.
+The HMAC keeps an attacker without the keys from choosing which of them is active. While a rewrap is
+under way, the body lists each key twice, wrapped in the old way and then in the new one; a reader
+takes the first entry that its provider can open.
 
 The *keyring* is the file with the *storage keys*, which encrypt the log and the snapshots; the
 *active* one encrypts new files. A `KeyProvider` *wraps* (encrypts) them with its *wrapping key*.
@@ -17,11 +13,7 @@ The *keyring* is the file with the *storage keys*, which encrypt the log and the
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import os
-import struct
-import zlib
 from inspect import getattr_static
 from typing import TYPE_CHECKING, Annotated, Final, Self
 
@@ -31,11 +23,11 @@ from vaylix_storage._vfs import Vfs, create_file_durably, read_file
 from vaylix_storage.errors import (
     CorruptionError,
     FileSystemError,
-    ForeignFormatError,
     KeyringError,
     file_errors,
 )
 from vaylix_storage.format._segment_format import KEY_BYTES
+from vaylix_storage.format._signed_file import SignedFile
 from vaylix_storage.keys._key_providers import KeyProvider
 
 if TYPE_CHECKING:
@@ -45,11 +37,7 @@ if TYPE_CHECKING:
 
 KEY_ID_BYTES: Final = 16
 KEYRING_MAGIC: Final = b"VAYLIXK4"
-_START: Final = struct.Struct("<8sI")
-_CRC: Final = struct.Struct("<I")
-_MAC_BYTES: Final = 32
 _FILE_BYTES_MAX: Final = 1024 * 1024
-_MAC_CONTEXT: Final = b"vaylix keyring mac"
 _REMEDY: Final = "restore keyring.bin from a copy; without it the data cannot be read"
 
 
@@ -69,7 +57,7 @@ class KeyringBody(msgspec.Struct, frozen=True, array_like=True):
     keys: tuple[WrappedKey, ...]
 
 
-_DECODE_BODY: Final = msgspec.msgpack.Decoder(KeyringBody).decode
+KEYRING_FILE: Final = SignedFile("keyring", KEYRING_MAGIC, KeyringBody, _REMEDY)
 
 
 class KeyInfo(msgspec.Struct, frozen=True):
@@ -152,7 +140,7 @@ class Keyring:
         prepare_provider(provider)
         key_id, key = random_bytes(KEY_ID_BYTES), random_bytes(KEY_BYTES)
         entry = wrap_key(key_id, key, created_at_ms, provider)
-        content = encode_keyring(KeyringBody(key_id, (entry,)), key)
+        content = KEYRING_FILE.encode(KeyringBody(key_id, (entry,)), key)
         with file_errors("cannot write the keyring", path):
             create_file_durably(vfs, path, content)
         return cls(key_id, {key_id: key}, (entry,))
@@ -165,7 +153,7 @@ class Keyring:
         provider has wrapped, and CorruptionError for damage.
         """
         content = read_keyring(path, vfs)
-        body = decode_keyring(content, path)
+        body = KEYRING_FILE.decode(content, path)
         keyring, _ = open_keyring(content, body, provider, path)
         return cls(keyring.active_key_id, keyring._keys, body.keys)  # noqa: SLF001
 
@@ -183,9 +171,7 @@ def open_keyring(
     active = keys.get(body.active_key_id)
     if active is None:
         raise CorruptionError("the active key is missing", path=path, offset=12, remedy=_REMEDY)
-    end = len(content) - _CRC.size - _MAC_BYTES
-    if not hmac.compare_digest(_mac(content[:end], active), content[end : end + _MAC_BYTES]):
-        raise CorruptionError("the keyring was altered", path=path, offset=end, remedy=_REMEDY)
+    KEYRING_FILE.authenticate(content, active, path, "was altered")
     return Keyring(body.active_key_id, keys, body.keys), opened
 
 
@@ -253,19 +239,6 @@ def _context(key_id: bytes, created_at_ms: int) -> bytes:
     return b"vaylix storage key" + key_id + created_at_ms.to_bytes(8, "little")
 
 
-def _mac(content: bytes, storage_key: bytes) -> bytes:
-    mac_key = hmac.digest(storage_key, _MAC_CONTEXT, hashlib.sha256)
-    return hmac.digest(mac_key, content, hashlib.sha256)
-
-
-def encode_keyring(body: KeyringBody, active_key: bytes) -> bytes:
-    """Return the bytes of a keyring."""
-    encoded = msgspec.msgpack.encode(body)
-    content = _START.pack(KEYRING_MAGIC, len(encoded)) + encoded
-    content += _mac(content, active_key)
-    return content + _CRC.pack(zlib.crc32(content))
-
-
 def read_keyring(path: Path, vfs: Vfs) -> bytes:
     """Return the bytes of a keyring; KeyringError when there is none."""
     try:
@@ -274,23 +247,3 @@ def read_keyring(path: Path, vfs: Vfs) -> bytes:
         raise KeyringError("the keyring is missing", path=path, remedy=_REMEDY) from error
     except OSError as error:
         raise FileSystemError(f"cannot read the keyring: {error}", path=path) from error
-
-
-def decode_keyring(content: bytes, path: Path) -> KeyringBody:
-    """Return the body of a keyring, not authenticated yet."""
-    smallest = _START.size + _MAC_BYTES + _CRC.size
-    if len(content) < smallest:
-        raise CorruptionError("the keyring is too short", path=path, offset=0, remedy=_REMEDY)
-    if zlib.crc32(content[: -_CRC.size]) != _CRC.unpack_from(content, len(content) - 4)[0]:
-        raise CorruptionError("the keyring is damaged", path=path, offset=0, remedy=_REMEDY)
-    magic, body_bytes = _START.unpack_from(content)
-    if magic != KEYRING_MAGIC:
-        raise ForeignFormatError("this is not a keyring of storage format 4", path=path)
-    if body_bytes != len(content) - smallest:
-        raise CorruptionError("the keyring is malformed", path=path, offset=8, remedy=_REMEDY)
-    try:
-        return _DECODE_BODY(content[_START.size : _START.size + body_bytes])
-    except msgspec.MsgspecError as error:
-        raise CorruptionError(
-            f"the keyring is malformed: {error}", path=path, offset=_START.size, remedy=_REMEDY
-        ) from error

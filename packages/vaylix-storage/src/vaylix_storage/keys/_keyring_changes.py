@@ -30,11 +30,10 @@ from vaylix_storage.format._segment_format import KEY_BYTES
 from vaylix_storage.keys._key_providers import FileKeyProvider, NextFileKeyProvider
 from vaylix_storage.keys._keyring import (
     KEY_ID_BYTES,
+    KEYRING_FILE,
     Keyring,
     KeyringBody,
     WrappedKey,
-    decode_keyring,
-    encode_keyring,
     open_keyring,
     prepare_provider,
     read_keyring,
@@ -55,13 +54,13 @@ class _KeyringFile:
         self.path = path
         self._vfs = vfs
         self.content = read_keyring(path, vfs)
-        self.body = decode_keyring(self.content, path)
+        self.body = KEYRING_FILE.decode(self.content, path)
 
     def open(self, provider: KeyProvider) -> tuple[Keyring, dict[bytes, WrappedKey]]:
         return open_keyring(self.content, self.body, provider, self.path)
 
     def write(self, active_key_id: bytes, entries: Iterable[WrappedKey], active: bytes) -> None:
-        self._replace(encode_keyring(KeyringBody(active_key_id, tuple(entries)), active))
+        self._replace(KEYRING_FILE.encode(KeyringBody(active_key_id, tuple(entries)), active))
 
     def write_with_new_key(
         self,

@@ -1,11 +1,8 @@
 """The manifest: the committed snapshots, in `manifest.bin`. It is the commit point of a snapshot.
 
-    0   8  magic "VAYLIXM4"
-    8   4  body bytes, little endian
-    12  n  body, MessagePack: [timeline, key id, [[index, term, timestamp ms, created ms, file
-           bytes, tag of the end chunk, key id, installed], ...]], oldest first
-    ..  32 HMAC-SHA-256 of everything before, by a key derived from the storage key the body names
-    ..  4  CRC-32 of everything before, little endian
+It is a `SignedFile`, signed by the storage key that its body names. The body is
+[timeline, key id, [[index, term, timestamp ms, created ms, file bytes, tag of the end chunk,
+key id, installed], ...]], oldest first.
 
 A snapshot is written, synced and renamed before the manifest names it. So all that the manifest
 names is on the disk, and a file in `snapshots/` that it does not name is an orphan.
@@ -13,11 +10,7 @@ names is on the disk, and a file in `snapshots/` that it does not name is an orp
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import re
-import struct
-import zlib
 from itertools import pairwise
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -27,11 +20,13 @@ from vaylix_storage._vfs import Vfs, read_file, replace_file_durably
 from vaylix_storage.errors import (
     FOREIGN_FILE_REMEDY,
     REPAIR_REMEDY,
+    RESTORE_REMEDY,
     ForeignFormatError,
     KeyringError,
     damage_at,
     file_errors,
 )
+from vaylix_storage.format._signed_file import BODY_OFFSET, SignedFile
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 
 if TYPE_CHECKING:
@@ -40,13 +35,7 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._keyring import Keyring
 
 
-_MAGIC: Final = b"VAYLIXM4"
-_START: Final = struct.Struct("<8sI")
-_CRC: Final = struct.Struct("<I")
-_MAC_BYTES: Final = 32
-_SMALLEST: Final = _START.size + _MAC_BYTES + _CRC.size
 _FILE_BYTES_MAX: Final = 1024 * 1024
-_MAC_CONTEXT: Final = b"vaylix manifest mac"
 
 _SNAPSHOT_NAME: Final = re.compile(r"(0|[1-9][0-9]*)\.snapshot")
 
@@ -110,7 +99,7 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     rows: tuple[_Row, ...]
 
 
-_DECODE_BODY: Final = msgspec.msgpack.Decoder(_Body).decode
+_FILE: Final = SignedFile("manifest", b"VAYLIXM4", _Body, RESTORE_REMEDY)
 
 
 def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) -> Manifest:
@@ -121,14 +110,12 @@ def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) ->
     content = _read(path, vfs)
     if content is None:
         return Manifest(timeline)
-    body = _decode(content, path)
+    body = _FILE.decode(content, path)
     try:
         mac_key = keyring.key(body.mac_key_id)
     except KeyringError as error:
         raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
-    end = len(content) - _CRC.size - _MAC_BYTES
-    if not hmac.compare_digest(_mac(content[:end], mac_key), content[end : end + _MAC_BYTES]):
-        raise damage_at(path, end, "the manifest was altered, or its key is another one")
+    _FILE.authenticate(content, mac_key, path, "was altered, or its key is another one")
     if body.timeline != timeline:
         raise ForeignFormatError(
             f"the manifest belongs to another timeline ({body.timeline.hex()})",
@@ -137,7 +124,7 @@ def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) ->
         )
     snapshots = tuple(_entry(row) for row in body.rows)
     if not _is_ordered(snapshots):
-        raise damage_at(path, _START.size, "the snapshots in the manifest are out of order")
+        raise damage_at(path, BODY_OFFSET, "the snapshots in the manifest are out of order")
     return Manifest(timeline, snapshots)
 
 
@@ -149,7 +136,7 @@ def key_ids_in_manifest(path: Path, *, vfs: Vfs) -> frozenset[bytes]:
     content = _read(path, vfs)
     if content is None:
         return frozenset()
-    body = _decode(content, path)
+    body = _FILE.decode(content, path)
     return frozenset({body.mac_key_id, *(row.key_id for row in body.rows)})
 
 
@@ -159,7 +146,7 @@ def timeline_of_manifest(path: Path, *, vfs: Vfs) -> bytes | None:
     Raises CorruptionError, ForeignFormatError, FileSystemError. Changes nothing.
     """
     content = _read(path, vfs)
-    return None if content is None else _decode(content, path).timeline
+    return None if content is None else _FILE.decode(content, path).timeline
 
 
 def store_manifest(path: Path, manifest: Manifest, *, vfs: Vfs, keyring: Keyring) -> None:
@@ -177,10 +164,8 @@ def encode_manifest(manifest: Manifest, keyring: Keyring) -> bytes:
     if not _is_ordered(manifest.snapshots):
         raise ValueError("the indexes of snapshots must rise")
     rows = tuple(_row(entry) for entry in manifest.snapshots)
-    body = msgspec.msgpack.encode(_Body(manifest.timeline, keyring.active_key_id, rows))
-    content = _START.pack(_MAGIC, len(body)) + body
-    content += _mac(content, keyring.key(keyring.active_key_id))
-    content += _CRC.pack(zlib.crc32(content))
+    body = _Body(manifest.timeline, keyring.active_key_id, rows)
+    content = _FILE.encode(body, keyring.key(keyring.active_key_id))
     if len(content) > _FILE_BYTES_MAX:
         raise ValueError(f"a manifest has at most {_FILE_BYTES_MAX} bytes")
     return content
@@ -215,25 +200,3 @@ def _row(entry: ManifestEntry) -> _Row:
 def _entry(row: _Row) -> ManifestEntry:
     meta = SnapshotMeta(row.index, row.term, row.timestamp_ms, row.created_at_ms)
     return ManifestEntry(meta, row.size_bytes, row.end_tag, row.key_id, row.installed)
-
-
-def _mac(content: bytes, storage_key: bytes) -> bytes:
-    mac_key = hmac.digest(storage_key, _MAC_CONTEXT, hashlib.sha256)
-    return hmac.digest(mac_key, content, hashlib.sha256)
-
-
-def _decode(content: bytes, path: Path) -> _Body:
-    """Return the body of a manifest, not authenticated yet."""
-    if len(content) < _SMALLEST:
-        raise damage_at(path, 0, "the manifest is too short")
-    if zlib.crc32(content[: -_CRC.size]) != _CRC.unpack_from(content, len(content) - 4)[0]:
-        raise damage_at(path, 0, "the manifest is damaged")
-    magic, body_bytes = _START.unpack_from(content)
-    if magic != _MAGIC:
-        raise ForeignFormatError("this is not a manifest of storage format 4", path=path)
-    if body_bytes != len(content) - _SMALLEST:
-        raise damage_at(path, 8, "the manifest is malformed")
-    try:
-        return _DECODE_BODY(content[_START.size : _START.size + body_bytes])
-    except msgspec.MsgspecError as error:
-        raise damage_at(path, _START.size, f"the manifest is malformed: {error}") from error
