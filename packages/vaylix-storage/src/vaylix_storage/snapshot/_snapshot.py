@@ -27,6 +27,7 @@ from vaylix_storage.errors import (
     FileSystemError,
     ForeignFormatError,
     KeyringError,
+    file_errors,
 )
 from vaylix_storage.format._segment_parts import FormatError, VersionError
 from vaylix_storage.format._snapshot_format import (
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
 
 _SALT_BYTES: Final = 32
 _TAG_BYTES: Final = 16
+_CANNOT_READ: Final = "cannot read the snapshot"
 # Synced chunk by chunk: a sync of the log meanwhile would have to wait for all that has piled up.
 _SYNC_BYTES: Final = 1024 * 1024
 
@@ -404,19 +406,22 @@ class SnapshotReader:
         What was yielded must not be relied on until the iterator is exhausted: only then is the
         snapshot known to be complete. Raises CorruptionError with path and offset, FileSystemError.
         """
-        counts = ChunkCounts()
-        packer = DataPacker()
-        while True:
+        checker = ChunkChecker()
+        while checker.sections is None:
             try:
-                found = self._next_data(counts, packer)
+                with file_errors(_CANNOT_READ, self._path):
+                    found = checker.take(self.next_body())
             except FormatError as error:
                 raise self.corruption(str(error)) from error
-            except OSError as error:
-                reason = f"cannot read the snapshot: {error}"
-                raise FileSystemError(reason, path=self._path) from error
-            if found is None:
-                return
-            yield found
+            if found is not None:
+                yield found
+        self.sections = checker.sections
+        if self._offset != self.size_bytes:
+            self._chunk_offset = self._offset
+            raise self.corruption("bytes follow the end chunk")
+        if self._expected_end_tag not in (None, self._tag):
+            raise self.corruption("this is not the snapshot that the manifest names")
+        self.end_tag = self._tag
 
     def corruption(self, reason: str) -> CorruptionError:
         """Return the error to raise if the caller finds the last yielded chunk invalid."""
@@ -438,27 +443,6 @@ class SnapshotReader:
     def go_to(self, place: tuple[int, int, bytes]) -> None:
         """Seek to a position that `place` of this reader has returned."""
         self._offset, self._number, self._tag = place
-
-    def _next_data(self, counts: ChunkCounts, packer: DataPacker) -> tuple[str, bytes] | None:
-        """Return the next data chunk, or None when the end chunk has been checked."""
-        while True:
-            body = self.next_body()
-            kind = body[0]
-            if kind == ChunkKind.DATA:
-                section, plain = packer.unpack(body)
-                return counts.note(section, plain), plain
-            if kind == ChunkKind.END:
-                self.sections = counts.check_end(parse_end(body))
-                if self._offset != self.size_bytes:
-                    self._chunk_offset = self._offset
-                    raise FormatError("bytes follow the end chunk")
-                if self._expected_end_tag not in (None, self._tag):
-                    raise FormatError("this is not the snapshot that the manifest names")
-                self.end_tag = self._tag
-                return None
-            if kind != ChunkKind.SECTION:
-                raise FormatError(f"there is no chunk of kind {kind}")
-            counts.begin(*parse_section(body))
 
     def next_body(self) -> bytes:
         """Return the next chunk decrypted but still compressed, for `SnapshotWriter.copy`.
@@ -486,36 +470,48 @@ class SnapshotReader:
         return body
 
 
-class ChunkCounts:
-    """What was read of a snapshot so far, to be compared with what the end chunk says."""
+class ChunkChecker:
+    """Checks the chunks of a snapshot in order, and at last against what the end chunk says."""
 
     def __init__(self) -> None:
+        self._packer = DataPacker()
         self._digest = hashlib.sha256()
-        self._plain_bytes = 0
         self._names: list[str] = []
         self._chunk_counts: list[int] = []
+        self.plain_bytes = 0
+        # None until the end chunk has been checked.
+        self.sections: tuple[SectionCounts, ...] | None = None
 
-    def begin(self, section: int, name: str) -> None:
-        """Note the beginning of a section."""
+    def take(self, body: bytes) -> tuple[str, bytes] | None:
+        """Return section name and plain data of a data chunk, None for others; FormatError."""
+        if body[0] == ChunkKind.DATA:
+            return self._note(*self._packer.unpack(body))
+        if body[0] == ChunkKind.SECTION:
+            self._begin(*parse_section(body))
+        elif body[0] == ChunkKind.END:
+            self._check_end(parse_end(body))
+        else:
+            raise FormatError(f"there is no chunk of kind {body[0]}")
+        return None
+
+    def _begin(self, section: int, name: str) -> None:
         if section != len(self._names) or name in self._names:
             raise FormatError(f"section '{name}' begins out of order")
         self._names.append(name)
         self._chunk_counts.append(0)
 
-    def note(self, section: int, plain: bytes) -> str:
-        """Note a data chunk and return the name of its section."""
+    def _note(self, section: int, plain: bytes) -> tuple[str, bytes]:
         if section != len(self._names) - 1:
             raise FormatError("a chunk does not belong to the section it stands in")
         self._digest.update(plain)
-        self._plain_bytes += len(plain)
+        self.plain_bytes += len(plain)
         self._chunk_counts[-1] += 1
-        return self._names[-1]
+        return self._names[-1], plain
 
-    def check_end(self, end: SnapshotEnd) -> tuple[SectionCounts, ...]:
-        """Compare all of it and return the sections."""
+    def _check_end(self, end: SnapshotEnd) -> None:
         counted = list(zip(self._names, self._chunk_counts, strict=True))
         if [(part.name, part.chunk_count) for part in end.sections] != counted:
             raise FormatError("the end chunk lists other sections than there are")
-        if end.plain_bytes != self._plain_bytes or end.sha256 != self._digest.digest():
+        if end.plain_bytes != self.plain_bytes or end.sha256 != self._digest.digest():
             raise FormatError("the end chunk does not match the chunks before it")
-        return end.sections
+        self.sections = end.sections

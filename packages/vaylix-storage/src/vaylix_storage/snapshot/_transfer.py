@@ -21,13 +21,9 @@ from vaylix_storage.format._segment_parts import FormatError
 from vaylix_storage.format._snapshot_format import (
     SEALED_BYTES_MAX,
     SNAPSHOT_HEADER_BYTES,
-    ChunkKind,
-    DataPacker,
-    parse_end,
     parse_header,
-    parse_section,
 )
-from vaylix_storage.snapshot._snapshot import ChunkCounts
+from vaylix_storage.snapshot._snapshot import ChunkChecker
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -103,31 +99,25 @@ class SnapshotSender:
 class SnapshotReceiver:
     """Writes a snapshot from the bytes that a `SnapshotSender` has read. One thread at a time.
 
-    `create` begins the file for the state that the header describes. `plain_bytes` is the size of
-    the content that has arrived; `item_count` is known only at the end.
+    `create` begins the file for the state that the header describes. `item_count` is known only at
+    the end.
     """
 
-    __slots__ = (
-        "_buffer",
-        "_counts",
-        "_create",
-        "_packer",
-        "_writer",
-        "info",
-        "item_count",
-        "plain_bytes",
-    )
+    __slots__ = ("_buffer", "_checker", "_create", "_writer", "info", "item_count")
 
     def __init__(self, create: Callable[[SnapshotMeta], SnapshotWriter]) -> None:
         self._create = create
         self._buffer = bytearray()
-        self._counts = ChunkCounts()
-        self._packer = DataPacker()
+        self._checker = ChunkChecker()
         self._writer: SnapshotWriter | None = None
         # Set once all of it has arrived, fits together, and is on the disk.
         self.info: SnapshotInfo | None = None
-        self.plain_bytes = 0
         self.item_count = 0
+
+    @property
+    def plain_bytes(self) -> int:
+        """The size of the content that has arrived."""
+        return self._checker.plain_bytes
 
     def add(self, piece: bytes) -> None:
         """Accept the next bytes.
@@ -168,16 +158,9 @@ class SnapshotReceiver:
     def _write_chunk(self, writer: SnapshotWriter, body: bytes) -> None:
         if self.info is not None:
             raise FormatError("bytes follow the end chunk")
-        if body[0] == ChunkKind.END:
-            self.info = writer.finish_copy(body, self._counts.check_end(parse_end(body)))
-            self.item_count = sum(section.item_count for section in self.info.sections)
-            return
-        if body[0] == ChunkKind.DATA:
-            section, plain = self._packer.unpack(body)
-            self._counts.note(section, plain)
-            self.plain_bytes += len(plain)
-        elif body[0] == ChunkKind.SECTION:
-            self._counts.begin(*parse_section(body))
+        self._checker.take(body)
+        if (sections := self._checker.sections) is None:
+            writer.copy(body)
         else:
-            raise FormatError(f"there is no chunk of kind {body[0]}")
-        writer.copy(body)
+            self.info = writer.finish_copy(body, sections)
+            self.item_count = sum(section.item_count for section in sections)
