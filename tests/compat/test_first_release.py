@@ -12,7 +12,7 @@ from vaylix_protocol import Entries, Integer, Ok
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_storage import RealVfs
-from vaylix_storage.directory._archive import list_archive
+from vaylix_storage.directory._archive import list_periods
 
 DATA = RELEASES / "3ed27ce"
 KEYS = {
@@ -59,7 +59,7 @@ async def test_every_key_and_the_administrator_are_there(tmp_path: Path, shape: 
             assert ttl.value > 50 * 365 * 24 * 3600
             assert await client.ask(vtp.Set(b"plain", b"v2")) == Ok()
     if shape == "archive":
-        (timeline,) = list_archive(tmp_path / "archive", vfs=RealVfs())
+        (timeline,) = list_periods(tmp_path / "archive", vfs=RealVfs())
         assert timeline.segments[0].header.first_index == 1
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from vaylix_storage import Batch, File, Log, LogBase, LogOptions
-from vaylix_storage.directory._archive import archive_segment, archive_snapshot, list_archive
+from vaylix_storage.directory._archive import archive_segment, archive_snapshot, list_periods
 from vaylix_storage.errors import (
     CorruptionError,
     FileSystemError,
@@ -83,13 +83,13 @@ def archive(vfs: MemoryVfs, path: Path, timeline: bytes = TIMELINE) -> Path:
 
 def test_an_archive_is_listed_by_timeline_in_the_order_of_the_log() -> None:
     vfs = MemoryVfs()
-    assert list_archive(ARCHIVE, vfs=vfs) == ()
+    assert list_periods(ARCHIVE, vfs=vfs) == []
     log = write_log(vfs, 11)
     snapshot = write_snapshot(vfs, 4)
     for stat in log.segments()[:-1]:
         assert archive(vfs, stat.path) == ARCHIVE / TIMELINE.hex() / "wal" / stat.path.name
     assert archive(vfs, snapshot) == ARCHIVE / TIMELINE.hex() / "snapshots" / "4.snapshot"
-    (timeline,) = list_archive(ARCHIVE, vfs=vfs)
+    (timeline,) = list_periods(ARCHIVE, vfs=vfs)
     assert timeline.timeline == TIMELINE
     assert [
         (archived.header.first_index, archived.last_index, archived.size_bytes)
@@ -111,7 +111,7 @@ def test_histories_are_not_mixed() -> None:
             archive(vfs, *path)
     archive(vfs, paths[0], other)
     archive(vfs, paths[1])
-    found = list_archive(ARCHIVE, vfs=vfs)
+    found = list_periods(ARCHIVE, vfs=vfs)
     assert [timeline.timeline for timeline in found] == [TIMELINE, other]
     assert [(len(timeline.segments), len(timeline.snapshots)) for timeline in found] == [
         (0, 1),
@@ -121,7 +121,7 @@ def test_histories_are_not_mixed() -> None:
     vfs.make_directory(stray)
     vfs.rename(ARCHIVE / other.hex() / "wal" / "1-1.wal", stray / "1-1.wal")
     with pytest.raises(ForeignFormatError, match="another timeline"):
-        list_archive(ARCHIVE, vfs=vfs)
+        list_periods(ARCHIVE, vfs=vfs)
 
 
 def test_what_is_there_already_is_left_alone_if_it_is_the_same() -> None:
@@ -155,22 +155,23 @@ def test_other_files_are_not_part_of_an_archive_and_damaged_ones_are_reported() 
     vfs = MemoryVfs()
     segment = archive(vfs, write_log(vfs, 1).segments()[0].path)
     snapshot = archive(vfs, write_snapshot(vfs, 1))
-    before = list_archive(ARCHIVE, vfs=vfs)
+    (before,) = list_periods(ARCHIVE, vfs=vfs)
     vfs.make_directory(ARCHIVE / "lost+found")
     for name in ("active-9.wal", "2-3.wal.tmp", "02-3.wal", "1.snapshot.tmp", "README"):
         for directory in (segment.parent, snapshot.parent):
             vfs.create(directory / name).close()
-    assert list_archive(ARCHIVE, vfs=vfs) == before
+    (after,) = list_periods(ARCHIVE, vfs=vfs)
+    assert (after.segments, after.snapshots) == (before.segments, before.snapshots)
     vfs.rename(segment, segment.with_name("2-2.wal"))
     with pytest.raises(CorruptionError, match="begins with entry 1"):
-        list_archive(ARCHIVE, vfs=vfs)
+        list_periods(ARCHIVE, vfs=vfs)
     vfs.rename(segment.with_name("2-2.wal"), segment)
     for path in (segment, snapshot):
         content = vfs.content(path)
         for damaged in (content[:100], content[:50] + b"x" + content[51:]):
             vfs.overwrite(path, damaged)
             with pytest.raises(CorruptionError) as caught:
-                list_archive(ARCHIVE, vfs=vfs)
+                list_periods(ARCHIVE, vfs=vfs)
             assert caught.value.path == path
         vfs.overwrite(path, content)
 
@@ -195,7 +196,7 @@ def test_a_copy_that_differs_is_not_given_its_name() -> None:
     with pytest.raises(CorruptionError, match="check the volume"):
         archive(vfs, path)
     vfs.is_bad = False
-    assert list_archive(ARCHIVE, vfs=vfs)[0].segments == ()
+    assert list_periods(ARCHIVE, vfs=vfs)[0].segments == ()
     assert vfs.content(archive(vfs, path)) == vfs.content(path)
 
 
@@ -231,7 +232,7 @@ class Mover:
     def check(self) -> None:
         """Everything is in its place or in the archive, whole."""
         archived: dict[str, Path] = {}
-        for timeline in list_archive(ARCHIVE, vfs=self.vfs):
+        for timeline in list_periods(ARCHIVE, vfs=self.vfs):
             archived.update({one.path.name: one.path for one in timeline.segments})
             archived.update({one.path.name: one.path for one in timeline.snapshots})
         for path, content in self.originals.items():

@@ -35,7 +35,7 @@ from vaylix_storage import (
     Vfs,
     format3,
 )
-from vaylix_storage.directory._keys_in_use import key_ids_in_use
+from vaylix_storage.directory._keys_in_use import key_uses
 from vaylix_storage.directory._staging import walk_files
 from vaylix_storage.errors import MigrationRequiredError, StorageError
 from vaylix_storage.format3._reading import read_directory
@@ -281,7 +281,7 @@ class Machine:
         keys = {key.key_id.hex(): (key.is_active, key.providers) for key in engine.keyring.keys}
         assert self.keys in (None, keys), "a change of the keys has come undone"
         self.keys = keys
-        needed = key_ids_in_use(DATA, vfs=self.vfs, archive=ARCHIVE)
+        needed = key_uses(DATA, vfs=self.vfs, archive=ARCHIVE)
         assert {key_id.hex() for key_id in needed} <= set(keys), "a needed key is lost"
         assert self.vfs.content(KEY_FILE) not in self.shut_out, "an old wrapping key is back"
 
@@ -375,7 +375,7 @@ def let_the_archive_expire(machine: Machine) -> None:
 def drop_the_first_key(machine: Machine) -> None:
     vfs = machine.vfs
     with machine.change_of_keys() as provider:
-        needed = key_ids_in_use(DATA, vfs=vfs, archive=ARCHIVE)
+        needed = key_uses(DATA, vfs=vfs, archive=ARCHIVE)
         drop_keys(KEYRING, needed, vfs=vfs, provider=provider)
 
 
@@ -539,7 +539,7 @@ def test_the_proof_finds(fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_the_proof_finds_a_key_that_is_dropped_though_the_archive_needs_it() -> None:
     machine = copy_of(machine_before(STEPS.index(let_the_archive_expire)))
     vfs = machine.vfs
-    drop_keys(KEYRING, key_ids_in_use(DATA, vfs=vfs), vfs=vfs, provider=provider_of(vfs))
+    drop_keys(KEYRING, key_uses(DATA, vfs=vfs), vfs=vfs, provider=provider_of(vfs))
     machine.keys = None
     with pytest.raises(AssertionError, match="a needed key is lost"):
         machine.start()

@@ -34,7 +34,7 @@ from vaylix_storage import (
     SnapshotWriter,
     SyncPolicy,
 )
-from vaylix_storage.directory._archive import list_archive
+from vaylix_storage.directory._archive import list_periods
 from vaylix_storage.errors import (
     CorruptionError,
     DirectoryLockedError,
@@ -407,7 +407,7 @@ def test_retention_keeps_what_is_needed_and_archives_what_is_not() -> None:
         SNAPSHOTS / "6.snapshot",
         PATH / "wal" / "7-10.wal",
     ]
-    (timeline,) = list_archive(ARCHIVE, vfs=vfs)
+    (timeline,) = list_periods(ARCHIVE, vfs=vfs)
     assert [archived.last_index for archived in timeline.segments] == [6, 10]
     archived = vfs.content(timeline.segments[0].path), vfs.content(timeline.snapshots[0].path)
     assert archived == content

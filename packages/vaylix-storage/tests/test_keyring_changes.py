@@ -22,7 +22,7 @@ from vaylix_storage import (
     RealVfs,
 )
 from vaylix_storage.directory._archive import archive_segment
-from vaylix_storage.directory._keys_in_use import key_ids_in_use
+from vaylix_storage.directory._keys_in_use import key_uses
 from vaylix_storage.errors import CorruptionError, FileSystemError, KeyringError, StorageError
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.keys._keyring_changes import drop_keys, rewrap_keyring, rotate_keyring
@@ -119,21 +119,21 @@ def test_the_keys_in_use_are_those_that_anything_names() -> None:
     """A segment, a snapshot, the manifest, a file that nothing names, and an archive."""
     vfs = Disk()
     data = Path("/data")
-    assert key_ids_in_use(data, vfs=vfs) == frozenset()
+    assert key_uses(data, vfs=vfs).keys() == frozenset()
     keyring = create(vfs, file_provider(vfs))
     first = keyring.active_key_id
     log = Log.open(data / "wal", vfs=vfs, keyring=keyring, options=LogOptions(timeline=b"t" * 16))
     log.append([Batch.create(first_index=1, count=1, term=1, kind=1, timestamp_ms=1, payload=b"")])
     log.close()
-    assert key_ids_in_use(data, vfs=vfs) == {first}
+    assert key_uses(data, vfs=vfs).keys() == {first}
     keyring = rotate(vfs, file_provider(vfs))
     log = Log.open(data / "wal", vfs=vfs, keyring=keyring, options=LogOptions(timeline=b"t" * 16))
     second = keyring.active_key_id
-    assert key_ids_in_use(data, vfs=vfs) == {first, second}
+    assert key_uses(data, vfs=vfs).keys() == {first, second}
     archive_segment(log.segments()[0].path, Path("/archive"), vfs=vfs, timeline=b"t" * 16)
     log.remove_before(2)
-    assert key_ids_in_use(data, vfs=vfs) == {second}
-    assert key_ids_in_use(data, vfs=vfs, archive=Path("/archive")) == {first, second}
+    assert key_uses(data, vfs=vfs).keys() == {second}
+    assert key_uses(data, vfs=vfs, archive=Path("/archive")).keys() == {first, second}
     third = rotate(vfs, file_provider(vfs))
     vfs.make_directory(data / "snapshots")
     writer = SnapshotWriter.create(
@@ -144,16 +144,16 @@ def test_the_keys_in_use_are_those_that_anything_names() -> None:
         timeline=b"t" * 16,
     )
     writer.finish()
-    assert key_ids_in_use(data, vfs=vfs) == {second, third.active_key_id}
+    assert key_uses(data, vfs=vfs).keys() == {second, third.active_key_id}
     fourth = rotate(vfs, file_provider(vfs))
     manifest = Manifest(b"t" * 16)
     store_manifest(data / "manifest.bin", manifest, vfs=vfs, keyring=fourth)
-    assert fourth.active_key_id in key_ids_in_use(data, vfs=vfs)
+    assert fourth.active_key_id in key_uses(data, vfs=vfs)
     for path in ("wal/active-2.wal", "snapshots/1.snapshot", "manifest.bin"):
         content = vfs.content(data / path)
         vfs.overwrite(data / path, content[:50])
         with pytest.raises(CorruptionError) as caught:
-            key_ids_in_use(data, vfs=vfs)
+            key_uses(data, vfs=vfs)
         assert caught.value.path == data / path
         vfs.overwrite(data / path, content)
 

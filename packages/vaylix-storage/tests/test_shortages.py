@@ -20,7 +20,7 @@ from support.batch_list import (
 )
 from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy
 from vaylix_storage.backend import wal_storage
-from vaylix_storage.directory._archive import list_archive
+from vaylix_storage.directory._archive import list_periods
 from vaylix_storage.errors import CorruptionError, LogPoisonedError
 from vaylix_storage.testing import MemoryVfs
 
@@ -202,7 +202,7 @@ def test_what_is_removed_from_a_full_disk_is_archived_before_or_stays(is_archive
         vfs.create(ARCHIVE / engine.directory.timeline.hex() / "wal").close()
     find_no_space(vfs, engine)
     if is_archived:
-        (timeline,) = list_archive(ARCHIVE, vfs=vfs)
+        (timeline,) = list_periods(ARCHIVE, vfs=vfs)
         assert [part.last_index for part in timeline.segments] == [oldest.last_index]
         assert engine.log.first_index == oldest.last_index + 1
     else:

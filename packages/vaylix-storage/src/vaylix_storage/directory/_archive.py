@@ -64,14 +64,6 @@ class ArchivedSnapshot(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
-class ArchivedTimeline(msgspec.Struct, frozen=True):
-    """All that an archive holds of one timeline, in the order of the log."""
-
-    timeline: bytes
-    segments: tuple[ArchivedSegment, ...]
-    snapshots: tuple[ArchivedSnapshot, ...]
-
-
 class ArchivePeriod(msgspec.Struct, frozen=True, eq=False):
     """One directory of an archive: what was archived until the log went back, or since then.
 
@@ -111,24 +103,12 @@ def archive_snapshot(path: Path, archive: Path, *, vfs: Vfs, timeline: bytes) ->
     return _archive(path, archive / timeline.hex() / SNAPSHOTS_NAME, vfs)
 
 
-def list_archive(archive: Path, *, vfs: Vfs) -> tuple[ArchivedTimeline, ...]:
-    """Return what an archive holds, by timeline; only headers are read, and no key is needed.
-
-    A directory that does not exist holds nothing. Raises CorruptionError, ForeignFormatError,
-    FileSystemError.
-    """
-    periods = list_periods(archive, vfs)
-    timelines = []
-    for timeline in dict.fromkeys(period.timeline for period in periods):
-        own = [period for period in periods if period.timeline == timeline]
-        segments = tuple(segment for period in own for segment in period.segments)
-        snapshots = tuple(snapshot for period in own for snapshot in period.snapshots)
-        timelines.append(ArchivedTimeline(timeline, segments, snapshots))
-    return tuple(timelines)
-
-
 def list_periods(archive: Path, vfs: Vfs) -> list[ArchivePeriod]:
-    """Return the periods of all timelines, the oldest of each first; as `list_archive`."""
+    """Return the periods of all timelines, the oldest of each first.
+
+    Only headers are read, and no key is needed. A directory that does not exist holds nothing.
+    Raises CorruptionError, ForeignFormatError, FileSystemError.
+    """
     return [_list_period(*found, vfs) for found in period_directories(archive, vfs)]
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from vaylix_storage._names import MANIFEST_NAME, SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage.directory._archive import (
     files_in,
-    list_archive,
+    list_periods,
     read_segment_header,
     read_snapshot_header,
 )
@@ -26,14 +26,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_storage._vfs import Vfs
-
-
-def key_ids_in_use(directory: Path, *, vfs: Vfs, archive: Path | None = None) -> frozenset[bytes]:
-    """Return the ids of the storage keys that the files of a directory and its archive need.
-
-    Pass them to `drop_keys`, which keeps these keys.
-    """
-    return frozenset(key_uses(directory, vfs=vfs, archive=archive))
 
 
 def key_uses(
@@ -54,9 +46,9 @@ def key_uses(
     for path in files_in(directory / SNAPSHOTS_NAME, vfs):
         if parse_snapshot_name(path.name) is not None:
             uses.setdefault(read_snapshot_header(path, vfs).key_id, []).append(path)
-    for timeline in () if archive is None else list_archive(archive, vfs=vfs):
-        for segment in timeline.segments:
+    for period in () if archive is None else list_periods(archive, vfs):
+        for segment in period.segments:
             uses.setdefault(segment.header.key_id, []).append(segment.path)
-        for snapshot in timeline.snapshots:
+        for snapshot in period.snapshots:
             uses.setdefault(snapshot.header.key_id, []).append(snapshot.path)
     return {key_id: tuple(dict.fromkeys(paths)) for key_id, paths in uses.items()}

@@ -179,7 +179,7 @@ def rewrap_keyring(
 
 
 def drop_keys(
-    path: Path, key_ids_in_use: frozenset[bytes], *, vfs: Vfs, provider: KeyProvider
+    path: Path, key_ids_in_use: Iterable[bytes], *, vfs: Vfs, provider: KeyProvider
 ) -> list[bytes]:
     """Remove the storage keys that are neither active nor in use; return their ids.
 
@@ -188,7 +188,7 @@ def drop_keys(
     file = _KeyringFile(path, vfs)
     keyring, _ = file.open(provider)
     active_key_id = keyring.active_key_id
-    kept = key_ids_in_use | {active_key_id}
+    kept = {*key_ids_in_use, active_key_id}
     dropped = [info.key_id for info in keyring.keys if info.key_id not in kept]
     if dropped:
         entries = [entry for entry in file.body.keys if entry.key_id in kept]

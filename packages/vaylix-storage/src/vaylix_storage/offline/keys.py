@@ -13,7 +13,7 @@ import msgspec
 
 from vaylix_storage._names import KEYRING_NAME
 from vaylix_storage._vfs import adopt_owner, create_file_durably, read_file
-from vaylix_storage.directory._keys_in_use import key_ids_in_use, key_uses
+from vaylix_storage.directory._keys_in_use import key_uses
 from vaylix_storage.directory._permissions import find_loose_modes
 from vaylix_storage.errors import file_errors
 from vaylix_storage.keys._key_providers import REPLACED, FileKeyProvider, NextFileKeyProvider
@@ -99,7 +99,7 @@ def rotate_keys(
     keyring_path = path / KEYRING_NAME
     with _changing_keys(path, vfs):
         # What is needed is found out first: damage must stop this before anything is changed.
-        needed = key_ids_in_use(path, vfs=vfs, archive=archive)
+        needed = key_uses(path, vfs=vfs, archive=archive)
         rotate_keyring(
             keyring_path,
             vfs=vfs,
