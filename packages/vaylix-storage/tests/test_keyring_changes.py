@@ -221,15 +221,26 @@ def prepare(ways: Ways) -> tuple[Disk, Keyring]:
 
 def rewrap(vfs: Disk, ways: Ways) -> Keyring:
     old, new, _ = ways(vfs)
-    return rewrap_keyring(PATH, vfs=vfs, old_provider=old, new_provider=new)
+    return rewrap_keyring(
+        PATH,
+        vfs=vfs,
+        old_provider=old,
+        new_provider=new,
+        created_at_ms=9,
+        random_bytes=vfs.random_bytes,
+    )
+
+
+def has_all(keyring: Keyring, before: Keyring) -> bool:
+    return secrets(keyring).items() >= secrets(before).items()
 
 
 def check_rewrapped(vfs: Disk, ways: Ways, before: Keyring, old_key: bytes | None) -> None:
     old, _, final = ways(vfs)
     keyring = load(vfs, final)
-    assert secrets(keyring) == secrets(before)
-    assert keyring.active_key_id == before.active_key_id
-    assert [info.providers for info in keyring.keys] == [(final.name,)] * 2
+    assert has_all(keyring, before)
+    assert keyring.active_key_id not in secrets(before)
+    assert {info.providers for info in keyring.keys} == {(final.name,)}
     if old_key is None:
         with pytest.raises(KeyringError):
             load(vfs, old)
@@ -250,14 +261,15 @@ def test_a_rewrap_keeps_the_keys_and_shuts_the_old_wrapping_out(ways: Ways) -> N
     vfs, before = prepare(ways)
     old_key = key_content(vfs, ways)
     after = rewrap(vfs, ways)
-    assert secrets(after) == secrets(before)
+    assert has_all(after, before)
+    assert len(after.keys) == len(before.keys) + 1
     vfs.power_cut()
     check_rewrapped(vfs, ways, before, old_key)
 
 
 def opens(vfs: Disk, provider: KeyProvider, before: Keyring) -> bool:
     try:
-        return secrets(load(vfs, provider)) == secrets(before)
+        return has_all(load(vfs, provider), before)
     except KeyringError:
         return False
 
@@ -326,7 +338,7 @@ def test_a_rewrap_that_continues_survives_a_crash_at_every_call(ways: Ways) -> N
             vfs.power_cut()
             check_that_it_opens(vfs, ways, before)
             rewrap(vfs, ways)
-            assert secrets(load(vfs, ways(vfs)[2])) == secrets(before)
+            assert has_all(load(vfs, ways(vfs)[2]), before)
     vfs, _ = prepare(ways)
     calls = vfs.call_count
     rewrap(vfs, ways)
@@ -423,7 +435,13 @@ def test_a_new_provider_that_does_not_work_changes_nothing() -> None:
         EnvKeyProvider("NONE", environment=ENVIRONMENT),
     ):
         with pytest.raises(KeyringError):
-            rewrap_keyring(PATH, vfs=vfs, old_provider=file_provider(vfs), new_provider=provider)
+            rewrap_keyring(
+                PATH,
+                vfs=vfs,
+                old_provider=file_provider(vfs),
+                new_provider=provider,
+                created_at_ms=9,
+            )
         assert contents(vfs) == files
     assert secrets(load(vfs, file_provider(vfs))) == secrets(before)
 
@@ -464,10 +482,12 @@ def test_a_linked_key_file_stays_a_link(tmp_path: Path) -> None:
     path = tmp_path / "data" / "keyring.bin"
     before = Keyring.create(path, vfs=vfs, provider=provider, created_at_ms=1)
     content = link.read_bytes()
-    rewrap_keyring(path, vfs=vfs, old_provider=provider, new_provider=provider.next_key())
+    rewrap_keyring(
+        path, vfs=vfs, old_provider=provider, new_provider=provider.next_key(), created_at_ms=9
+    )
     provider.settle()
     assert link.is_symlink()
     assert link.read_bytes() != content
     assert vfs.list_directory(tmp_path / "keys") == ["real.key"]
     assert vfs.list_directory(tmp_path / "data") == ["keyring.bin"]
-    assert secrets(Keyring.load(path, vfs=vfs, provider=provider)) == secrets(before)
+    assert has_all(Keyring.load(path, vfs=vfs, provider=provider), before)

@@ -10,8 +10,8 @@ A rewrap goes through three states, and each is one atomic replacement of a file
 2. each key in the old wrapping, then in the new one: the old and the new provider both work
 3. each key in the new wrapping only
 
-The old wrapping key and an old copy of the keyring still yield those storage keys. So state 3 can
-bring a new active key, which never exists in the old wrapping. No crash separates the two.
+The old wrapping key and an old copy of the keyring still yield those storage keys. So state 3
+brings a new active key, which never exists in the old wrapping. No crash separates the two.
 
 When a key file is replaced under its own name, the new key waits under `<name>.new` until state 2
 is on the disk, and takes its place before state 3. So the file opens the keyring at any moment. To
@@ -68,9 +68,10 @@ class _KeyringFile:
         provider: KeyProvider,
         created_at_ms: int,
         random_bytes: Callable[[int], bytes],
-    ) -> None:
+    ) -> Keyring:
         key_id, key = random_bytes(KEY_ID_BYTES), random_bytes(KEY_BYTES)
         self.write(key_id, (*entries, wrap_key(key_id, key, created_at_ms, provider)), key)
+        return Keyring.load(self.path, vfs=self._vfs, provider=provider)
 
     def write_again(self) -> None:
         self._replace(self.content)
@@ -109,8 +110,7 @@ def rotate_keyring(
     """
     file = _KeyringFile(path, vfs)
     file.open(provider)
-    file.write_with_new_key(file.body.keys, provider, created_at_ms, random_bytes)
-    return Keyring.load(path, vfs=vfs, provider=provider)
+    return file.write_with_new_key(file.body.keys, provider, created_at_ms, random_bytes)
 
 
 def rewrap_keyring(
@@ -119,14 +119,13 @@ def rewrap_keyring(
     vfs: Vfs,
     old_provider: KeyProvider,
     new_provider: KeyProvider,
-    rotate_at_ms: int | None = None,
+    created_at_ms: int,
     random_bytes: Callable[[int], bytes] = os.urandom,
 ) -> Keyring:
     """Encrypt (*wrap*) all storage keys with another provider, or another key of the same one.
 
-    With `rotate_at_ms`, a new storage key with that creation time becomes the active one. Without
-    it, the storage keys stay the same. The old wrapping key and an old copy of the keyring then
-    suffice to decrypt even data that are written after this call.
+    A new storage key of `created_at_ms` becomes the active one. Otherwise the old wrapping key and
+    an old copy of the keyring would decrypt even data that are written after this call.
 
     To replace a key file under its own name, pass `old_provider.next_key()` as the new provider.
     Raises KeyringError, with nothing changed, when neither provider opens the keyring. When this is
@@ -134,22 +133,14 @@ def rewrap_keyring(
     repeating the call completes the change.
     """
     file = _KeyringFile(path, vfs)
-
-    def finish(keyring: Keyring, entries: Iterable[WrappedKey], provider: KeyProvider) -> Keyring:
-        """Leave one wrapping of each key."""
-        if rotate_at_ms is None:
-            file.write(keyring.active_key_id, entries, keyring.key(keyring.active_key_id))
-        else:
-            file.write_with_new_key(entries, provider, rotate_at_ms, random_bytes)
-        return Keyring.load(path, vfs=vfs, provider=provider)
-
     by_new = _try_open(file, new_provider)
     by_old = _try_open(file, old_provider) if by_new is not None else file.open(old_provider)
     if isinstance(new_provider, NextFileKeyProvider) and not new_provider.exists:
         # What opened the keyring was the current key under its other name.
         by_new = None if by_old is not None else by_new
     elif by_old is not None and by_new is not None and by_old[1] == by_new[1]:
-        return finish(by_new[0], by_new[1].values(), new_provider)
+        entries = by_new[1].values()
+        return file.write_with_new_key(entries, new_provider, created_at_ms, random_bytes)
     # What opens the keyring may have replaced another key, which is about to lose its wrapping.
     is_replacement = by_old is not None and _is_rewrapped(file.body, by_old[1])
     if is_replacement and isinstance(old_provider, FileKeyProvider):
@@ -175,7 +166,7 @@ def rewrap_keyring(
             file.write_again()
         new_provider.take_place()
         new_provider = new_provider.in_place()
-    return finish(keyring, rewrapped, new_provider)
+    return file.write_with_new_key(rewrapped, new_provider, created_at_ms, random_bytes)
 
 
 def drop_keys(

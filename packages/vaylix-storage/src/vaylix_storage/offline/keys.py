@@ -137,7 +137,7 @@ def rewrap_keys(
             # A key that replaces another under its name is, by then, what the old provider reads.
             reader = old
         rewrap_keyring(
-            path / KEYRING_NAME, vfs=vfs, old_provider=old, new_provider=new, rotate_at_ms=now_ms
+            path / KEYRING_NAME, vfs=vfs, old_provider=old, new_provider=new, created_at_ms=now_ms
         )
         status = _status(path, vfs, reader, None)
     return msgspec.structs.replace(status, old_key_file=None if kept is None else str(kept))
