@@ -98,7 +98,11 @@ class ShardIterator:
 
         The returned iterator copies no value, and stays valid after this iteration has ended.
         """
-        return sorted_run(self.next_shard, count, now_ms)
+        live: Shard = {}
+        while len(live) < count and (shard := self.next_shard()) is not None:
+            live.update({key: entry for key, entry in shard.items() if not is_dead(entry, now_ms)})
+        keys = sorted(live, reverse=True)
+        return _drain(keys, [live[key] for key in keys]) if keys else None
 
     def close(self) -> None:
         """End the iteration, and free the entries saved for it. Closing twice is allowed."""
@@ -107,17 +111,6 @@ class ShardIterator:
         self._rest = []
         if end is not None:
             end()
-
-
-def sorted_run(
-    next_shard: Callable[[], Shard | None], count: int, now_ms: int
-) -> Iterator[tuple[bytes, Entry]] | None:
-    """Return what `ShardIterator.next_run` does, from any source of shards."""
-    live: Shard = {}
-    while len(live) < count and (shard := next_shard()) is not None:
-        live.update({key: entry for key, entry in shard.items() if not is_dead(entry, now_ms)})
-    keys = sorted(live, reverse=True)
-    return _drain(keys, [live[key] for key in keys]) if keys else None
 
 
 def _drain(keys: list[bytes], entries: list[Entry]) -> Iterator[tuple[bytes, Entry]]:
