@@ -16,7 +16,7 @@ The *storage keys* are the keys that encrypt the log and the snapshots.
 from __future__ import annotations
 
 import re
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import pairwise
 from math import inf
 from pathlib import Path
@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage._names import SNAPSHOTS_NAME, WAL_NAME
-from vaylix_storage._vfs import file_size, files_are_equal, read_file
+from vaylix_storage._vfs import file_size, files_are_equal, read_file, sync_new_name
 from vaylix_storage.directory._staging import copy_file
 from vaylix_storage.errors import CorruptionError, ForeignFormatError, file_errors
 from vaylix_storage.format._segment_format import HEADER_BYTES, padding_of, parse_header
@@ -205,13 +205,7 @@ def _copy(source: Path, target: Path, vfs: Vfs) -> None:
             remedy="check the volume of the archive",
         )
     vfs.rename(staging, target)
-    try:
-        vfs.sync_directory(target.parent)
-    except OSError:
-        # The name can be seen, but may never reach the disk. It must not be relied on.
-        with suppress(OSError):
-            vfs.unlink(target)
-        raise
+    sync_new_name(vfs, target)
 
 
 def files_in(directory: Path, vfs: Vfs) -> list[Path]:

@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import hashlib
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
+from vaylix_storage._vfs import sync_new_name
 from vaylix_storage.errors import (
     FOREIGN_FILE_REMEDY,
     REPAIR_REMEDY,
@@ -223,7 +223,7 @@ class SnapshotWriter:
             self._file.sync()
             self._close()
             self._vfs.rename(self._staging, self._path)
-            self._sync_name()
+            sync_new_name(self._vfs, self._path)
         except OSError as error:
             raise _write_failed(self._path, error) from error
         self.info = SnapshotInfo(
@@ -249,15 +249,6 @@ class SnapshotWriter:
         finally:
             # Not before: then another one may take the staging name.
             self._is_abandoned = True
-
-    def _sync_name(self) -> None:
-        try:
-            self._vfs.sync_directory(self._path.parent)
-        except OSError:
-            # No manifest names it yet, and it would be in the way of the next attempt.
-            with suppress(OSError):
-                self._vfs.unlink(self._path)
-            raise
 
     def _end_section(self) -> None:
         if self._name is not None:
