@@ -36,7 +36,6 @@ from vaylix_storage.directory._vacancy import content_names, list_names
 from vaylix_storage.errors import (
     CorruptionError,
     DirectoryLockedError,
-    FileSystemError,
     ForeignFormatError,
     KeyringError,
     MigrationRequiredError,
@@ -143,7 +142,7 @@ class DataDirectory:
         in use, and FileSystemError for one whose restore or copy is unfinished, unless the caller
         is building it and sets `is_being_built`. None of these changes anything.
         """
-        try:
+        with file_errors("cannot open the data directory", path):
             if not is_being_built:
                 refuse_unfinished(path, vfs)
             try:
@@ -156,8 +155,6 @@ class DataDirectory:
                     raise
             vfs.make_directory(path)
             lock = lock_directory(path / "LOCK", vfs)
-        except OSError as error:
-            raise FileSystemError(f"cannot open the data directory: {error}", path=path) from error
         try:
             return cls(path, vfs, lock, _load_or_create_identity(path, vfs, random_bytes))
         except BaseException:

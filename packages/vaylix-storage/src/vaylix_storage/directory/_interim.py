@@ -18,7 +18,7 @@ import msgspec
 
 from vaylix_storage._names import INTERIM_NAME
 from vaylix_storage._vfs import read_file, replace_file_durably
-from vaylix_storage.errors import REPAIR_REMEDY, FileSystemError
+from vaylix_storage.errors import REPAIR_REMEDY, file_errors
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -44,11 +44,8 @@ class InterimList:
 
     def store(self, indexes: set[int]) -> None:
         """Replace the list durably. Raises FileSystemError."""
-        try:
+        with file_errors("cannot be written", self._path, remedy=REPAIR_REMEDY):
             replace_file_durably(self._vfs, self._path, msgspec.json.encode(sorted(indexes)))
-        except OSError as error:
-            reason = f"cannot be written: {error}"
-            raise FileSystemError(reason, path=self._path, remedy=REPAIR_REMEDY) from error
         self.indexes = indexes
 
     def uncounted(

@@ -23,7 +23,13 @@ from contextlib import closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._vfs import lock_file, open_directory
-from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError, lacks_descriptors
+from vaylix_storage.errors import (
+    CorruptionError,
+    FileSystemError,
+    StorageError,
+    file_errors,
+    lacks_descriptors,
+)
 from vaylix_storage.format._segment_format import SegmentCipher, encode_body, parse_body
 from vaylix_storage.format._segment_parts import FormatError, Predecessor, SegmentHeader
 from vaylix_storage.log._catalog import (
@@ -236,11 +242,8 @@ class SegmentFiles:
     def load_marks(self, info: SegmentInfo) -> None:
         """Build the sparse index of a segment that lacks it. Raises FileSystemError."""
         if not info.has_marks:
-            try:
-                with closing(self._open(info)) as file:
-                    build_index(info, file)
-            except OSError as error:
-                raise FileSystemError(f"cannot be read: {error}", path=info.path) from error
+            with file_errors("cannot be read", info.path), closing(self._open(info)) as file:
+                build_index(info, file)
 
     def _last_term(self, info: SegmentInfo, later: Sequence[SegmentInfo]) -> tuple[int, int] | None:
         """Return index and term of the last entry of a skipped segment, unless it is damaged."""
@@ -264,11 +267,7 @@ class SegmentFiles:
         self, info: SegmentInfo, start: FramePosition, end: FramePosition
     ) -> Iterator[tuple[FramePosition, FramePosition, tuple[Batch, ...]]]:
         """Yield start, end and batches of the frames between two positions; holds one buffer."""
-        try:
-            file = self._open(info)
-        except OSError as error:
-            raise FileSystemError(f"cannot be read: {error}", path=info.path) from error
-        try:
+        with file_errors("cannot be read", info.path), closing(self._open(info)) as file:
             reader = FrameReader(file, info.cipher, start, end.offset)
             while (frame := reader.next_frame()) is not None:
                 try:
@@ -283,10 +282,6 @@ class SegmentFiles:
             ):
                 reason = reader.damage or "the segment has changed since it was opened"
                 raise _corrupt(info.path, reader.position.offset, reason)
-        except OSError as error:
-            raise FileSystemError(f"cannot be read: {error}", path=info.path) from error
-        finally:
-            file.close()
 
 
 def _as_predecessor(info: SegmentInfo) -> Predecessor:

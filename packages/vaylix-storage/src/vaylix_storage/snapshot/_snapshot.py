@@ -24,7 +24,6 @@ from vaylix_storage.errors import (
     REPAIR_REMEDY,
     RESTORE_REMEDY,
     CorruptionError,
-    FileSystemError,
     ForeignFormatError,
     KeyringError,
     file_errors,
@@ -51,6 +50,7 @@ from vaylix_storage.format._snapshot_format import (
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
 
     from vaylix_storage._vfs import File, Vfs
     from vaylix_storage.keys._keyring import Keyring
@@ -153,10 +153,8 @@ class SnapshotWriter:
         key_id = keyring.active_key_id
         header = SnapshotHeader(meta, timeline, key_id, random_bytes(_SALT_BYTES))
         cipher = SnapshotCipher(keyring.key(key_id), header.salt)
-        try:
+        with _writing(path):
             return cls(path, vfs, header, cipher, zstd_level)
-        except OSError as error:
-            raise _write_failed(path, error) from error
 
     @property
     def meta(self) -> SnapshotMeta:
@@ -219,13 +217,11 @@ class SnapshotWriter:
         and `sections` must match the copied chunks.
         """
         self._write_chunk(end)
-        try:
+        with _writing(self._path):
             self._file.sync()
             self._close()
             self._vfs.rename(self._staging, self._path)
             sync_new_name(self._vfs, self._path)
-        except OSError as error:
-            raise _write_failed(self._path, error) from error
         self.info = SnapshotInfo(
             self.meta, self._path, self._offset, self._tag, self._header.key_id, sections
         )
@@ -241,11 +237,10 @@ class SnapshotWriter:
             self._is_abandoned = True
             return
         try:
-            self._close()
-            if self._vfs.exists(self._staging):
-                self._vfs.unlink(self._staging)
-        except OSError as error:
-            raise _write_failed(self._path, error) from error
+            with _writing(self._path):
+                self._close()
+                if self._vfs.exists(self._staging):
+                    self._vfs.unlink(self._staging)
         finally:
             # Not before: then another one may take the staging name.
             self._is_abandoned = True
@@ -263,10 +258,8 @@ class SnapshotWriter:
         chunk = self._cipher.seal(
             body, number=self._number, offset=self._offset, previous_tag=self._tag
         )
-        try:
+        with _writing(self._path):
             self._write(chunk)
-        except OSError as error:
-            raise _write_failed(self._path, error) from error
         self._tag = chunk[-_TAG_BYTES:]
 
     def _write(self, data: bytes) -> None:
@@ -283,8 +276,8 @@ class SnapshotWriter:
             self._file.close()
 
 
-def _write_failed(path: Path, error: OSError) -> FileSystemError:
-    return FileSystemError(f"cannot write the snapshot: {error}", path=path, remedy=REPAIR_REMEDY)
+def _writing(path: Path) -> AbstractContextManager[None]:
+    return file_errors("cannot write the snapshot", path, remedy=REPAIR_REMEDY)
 
 
 class SnapshotReader:
@@ -352,15 +345,13 @@ class SnapshotReader:
         `end_tag`, `chunks` fails at the end unless the last chunk has this authentication tag.
         Raises CorruptionError, KeyringError, ForeignFormatError, FileSystemError. Changes nothing.
         """
-        try:
+        with file_errors(_CANNOT_READ, path):
             file = vfs.open(path)
-        except OSError as error:
-            raise FileSystemError(f"cannot read the snapshot: {error}", path=path) from error
-        try:
-            return cls._checked(path, file, keyring, timeline, end_tag)
-        except BaseException:
-            file.close()
-            raise
+            try:
+                return cls._checked(path, file, keyring, timeline, end_tag)
+            except BaseException:
+                file.close()
+                raise
 
     @classmethod
     def _checked(
@@ -381,8 +372,6 @@ class SnapshotReader:
             raise CorruptionError(str(error), path=path, offset=0, remedy=RESTORE_REMEDY) from error
         except KeyringError as error:
             raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
-        except OSError as error:
-            raise FileSystemError(f"cannot read the snapshot: {error}", path=path) from error
         if timeline is not None and reader.timeline != timeline:
             raise ForeignFormatError(
                 f"the snapshot belongs to another timeline ({reader.timeline.hex()})",
