@@ -30,6 +30,19 @@ def no_progress(what: str, done: int, total: int) -> None:
     del what, done, total
 
 
+def progress_counter(progress: Progress, what: str, total: int) -> Callable[[int], None]:
+    """Return a callback that adds an increment to a phase and reports it, until that is done."""
+    done = 0
+
+    def advance(more: int) -> None:
+        nonlocal done
+        if done < total:
+            done = min(done + more, total)
+            progress(what, done, total)
+
+    return advance
+
+
 class RateLimited:
     """Calls `progress` at most once in `interval_s`, and whenever a phase begins or ends.
 

@@ -27,6 +27,7 @@ from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.offline._times import time_text
 from vaylix_storage.offline.pitr._coverage import Shortfall, refusal_of, remedy_for_seconds
 from vaylix_storage.offline.pitr._inspection import window_of
+from vaylix_storage.offline.progress import progress_counter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -119,9 +120,8 @@ class RestorePlan:
 
     def verify(self, built: BuiltDirectory, vfs: Vfs, provider: KeyProvider) -> None:
         """Open what was built as a node would, and read all of it back."""
-        advance = self._progress_reporter(
-            "verifying", self._chunk_count + self.index - self._base_index
-        )
+        total = self._chunk_count + self.index - self._base_index
+        advance = progress_counter(self._options.progress, "verifying", total)
         advance(0)
         read_back(
             built,
@@ -137,19 +137,10 @@ class RestorePlan:
     def _chunk_count(self) -> int:
         return sum(part.chunk_count for part in self._sections)
 
-    def _progress_reporter(self, what: str, total: int) -> Callable[[int], None]:
-        """Return a callback that adds an increment to the progress and reports it."""
-        done = 0
-
-        def advance(more: int) -> None:
-            nonlocal done
-            done = min(done + more, total)
-            self._options.progress(what, done, total)
-
-        return advance
-
     def _batches(self) -> Iterator[Batch]:
-        advance = self._progress_reporter("restoring entries", self.index - self._base_index)
+        advance = progress_counter(
+            self._options.progress, "restoring entries", self.index - self._base_index
+        )
         term, timestamp_ms = 0, 0
         if self.base is not None:
             term, timestamp_ms = self.base.meta.term, self.base.meta.timestamp_ms
@@ -193,7 +184,9 @@ class RestorePlan:
 
     def _copied_sections(self, base: PastSnapshot) -> Iterator[Section]:
         """Yield the sections of a snapshot that has been read through and found whole."""
-        advance = self._progress_reporter("restoring a snapshot", self._chunk_count)
+        advance = progress_counter(
+            self._options.progress, "restoring a snapshot", self._chunk_count
+        )
         with closing(self._history.open(base)) as reader:
             copied = _reported(reader.chunks(), self._options.on_chunk, advance)
             by_section = groupby(copied, key=itemgetter(0))

@@ -30,6 +30,7 @@ from vaylix_storage.commands import RestoreCommit
 from vaylix_storage.internal import revision_advance
 from vaylix_storage.logical_backup import BackupHeader
 from vaylix_storage.offline.internal import NewHistory, Section, restore_history
+from vaylix_storage.offline.progress import progress_counter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
@@ -208,19 +209,6 @@ def new_history(restored: Restored, now_ms: int, progress: Progress) -> Iterator
         yield NewHistory(state.meta, sections)
 
 
-def byte_counter(progress: Progress, what: str, total: int) -> Callable[[int], None]:
-    """Return a callback that adds to the progress."""
-    done = 0
-
-    def add(size: int) -> None:
-        nonlocal done
-        if done < total:
-            done += size
-            progress(what, min(done, total), total)
-
-    return add
-
-
 def needed_files(database: Database, *routes: Route) -> dict[FileName, int]:
     """Return the first base of these routes and their pieces that add entries, with sizes."""
     first = routes[0].base
@@ -283,7 +271,7 @@ def _replay(
 ) -> StateMachine:
     """Replay until an entry is too late. A member that lagged may have named too late a time."""
     total = sum(size for file, size in needed.items() if time_ms is None or file.time_ms <= time_ms)
-    on_read = byte_counter(progress, "reading the backup", total)
+    on_read = progress_counter(progress, "reading the backup", total)
     machine, batches = open_route(files, needed, on_read)
     for batch in batches:
         if time_ms is not None and batch.timestamp_ms > time_ms:

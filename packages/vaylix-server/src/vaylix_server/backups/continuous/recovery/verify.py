@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from vaylix_server.backups.continuous.catalog import databases_in
 from vaylix_server.backups.continuous.files import DamagedFileError
 from vaylix_server.backups.continuous.recovery.fetching import concurrently
-from vaylix_server.backups.continuous.recovery.restore import byte_counter
 from vaylix_storage.errors import CorruptionError
+from vaylix_storage.offline.progress import progress_counter
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.catalog import Database
@@ -24,7 +24,7 @@ def find_damage(
     damage = {error.file: error.reason for error in restored.damage}
     known = {*restored.used, *damage}
     total = sum(size for file, size in database.files() if file not in known)
-    on_read = byte_counter(progress, "checking the other files", total)
+    on_read = progress_counter(progress, "checking the other files", total)
     others = ((file, size) for file, size in database.files() if file not in known)
     for file, size, outcome in concurrently(files.authenticate, others):
         try:

@@ -15,13 +15,13 @@ from vaylix_server.backups.continuous.names import is_cluster
 from vaylix_server.backups.continuous.recovery.planning import refuse_fork
 from vaylix_server.backups.continuous.recovery.restore import (
     apply_batch,
-    byte_counter,
     needed_files,
     open_route,
 )
 from vaylix_server.backups.continuous.suspects import avoid_suspects, find_suspects
 from vaylix_server.backups.continuous.undo.deletions import Deletion, Deletions
 from vaylix_server.state.evictions import evicted_keys
+from vaylix_storage.offline.progress import progress_counter
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -115,7 +115,7 @@ class KeyHistory:
 
     def _replay(self, needed: Mapping[FileName, int]) -> Iterator[Change]:
         base = next(iter(needed))
-        on_read = byte_counter(self._progress, "reading the backup", sum(needed.values()))
+        on_read = progress_counter(self._progress, "reading the backup", sum(needed.values()))
         machine, batches = open_route(self._files, needed, on_read)
         table = machine.keyspace.table
         later = (batch for batch in batches if batch.last_index > base.last_index)
