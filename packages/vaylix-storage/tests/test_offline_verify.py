@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 
 import msgspec
@@ -16,6 +17,7 @@ from vaylix_storage.errors import (
     KeyringError,
     MigrationRequiredError,
 )
+from vaylix_storage.offline._read_only import ContentFile
 from vaylix_storage.offline.progress import RateLimited
 from vaylix_storage.offline.report import StorageReport
 from vaylix_storage.offline.verify import State, Verification, verify_directory
@@ -296,3 +298,23 @@ def test_progress_begins_ends_and_keeps_its_pace(sample: Sample) -> None:
     assert seen[-1] == ("verifying", total, total)
     assert [done for _, done, _ in seen] == sorted(done for _, done, _ in seen)
     assert len(seen) < 20
+
+
+def test_an_unreadable_segment_is_damage_also_without_the_identity(sample, monkeypatch) -> None:
+    sample.fill(clean=True)
+    vfs, identity, wal = sample.vfs, sample.path / "node.json", sample.path / "wal"
+    oldest, real_open = wal / min(vfs.list_directory(wal)), vfs.open
+
+    class Unreadable(ContentFile):
+        def read_at(self, offset, size):
+            del offset, size
+            raise OSError(errno.EIO, "the disk is broken")
+
+    def open_file(path):
+        return Unreadable(bytes(1000)) if path == oldest else real_open(path)
+
+    vfs.remove(identity)
+    monkeypatch.setattr(vfs, "open", open_file)
+    found = verify_directory(sample.path, vfs=vfs, provider=sample.provider())
+    assert found.state is State.CORRUPT
+    assert {problem.path for problem in found.problems} >= {identity, oldest}

@@ -7,9 +7,10 @@ all others, that file was copied from another directory. If all of them agree an
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from vaylix_storage._names import IDENTITY_NAME, MANIFEST_NAME
+from vaylix_storage._names import IDENTITY_NAME, MANIFEST_NAME, WAL_NAME
 from vaylix_storage._vfs import read_file
 from vaylix_storage.errors import FOREIGN_FILE_CAUSE, ForeignFormatError, StorageError
 from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
@@ -42,24 +43,20 @@ def refuse_foreign_identity(path: Path, identity: NodeIdentity, vfs: Vfs) -> Non
 
 
 def _timelines(path: Path, vfs: Vfs) -> set[bytes]:
-    found: set[bytes] = set()
-    try:
-        timeline = timeline_of_manifest(path / MANIFEST_NAME, vfs=vfs)
-        found.update(() if timeline is None else (timeline,))
-    except StorageError:
-        pass
-    wal = path / "wal"
-    try:
+    found: set[bytes | None] = set()
+    with suppress(StorageError):
+        found.add(timeline_of_manifest(path / MANIFEST_NAME, vfs=vfs))
+    wal = path / WAL_NAME
+    with suppress(OSError):
         for name in vfs.list_directory(wal) if vfs.is_directory(wal) else ():
             if parse_segment_name(name) is not None:
-                found.update(_timeline_of_segment(wal / name, vfs))
-    except OSError:
-        pass
-    return found
+                found.add(timeline_of_segment(wal / name, vfs))
+    return {timeline for timeline in found if timeline is not None}
 
 
-def _timeline_of_segment(path: Path, vfs: Vfs) -> tuple[bytes, ...]:
+def timeline_of_segment(path: Path, vfs: Vfs) -> bytes | None:
+    """Return the timeline in the header of a segment, or None if that cannot be read."""
     try:
-        return (parse_header(read_file(vfs, path, HEADER_BYTES))[0].timeline,)
+        return parse_header(read_file(vfs, path, HEADER_BYTES))[0].timeline
     except (FormatError, OSError):
-        return ()
+        return None

@@ -23,8 +23,8 @@ from vaylix_storage._names import (
     WAL_NAME,
     is_audit_name,
 )
-from vaylix_storage._vfs import read_file
 from vaylix_storage.directory._directory import has_log_begun
+from vaylix_storage.directory._foreign_identity import timeline_of_segment
 from vaylix_storage.directory._permissions import OWN_NAMES, find_loose_modes
 from vaylix_storage.directory._vacancy import is_repair_name
 from vaylix_storage.errors import (
@@ -35,8 +35,7 @@ from vaylix_storage.errors import (
     StorageError,
     damage_at,
 )
-from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
-from vaylix_storage.format._segment_parts import FormatError, Predecessor
+from vaylix_storage.format._segment_parts import Predecessor
 from vaylix_storage.log._catalog import STAGING_NAME, SegmentInfo, parse_segment_name
 from vaylix_storage.log._log import missing_log
 from vaylix_storage.log._recovery import LogBase, RecoveredLog, RecoveryOutcome, recover
@@ -226,11 +225,8 @@ class Examination:
         """Return the timeline that a segment names, to check the rest without node.json."""
         wal = self._path / WAL_NAME
         for name in segment_names(self._path, self._vfs):
-            data = read_file(self._vfs, wal / name, HEADER_BYTES)
-            try:
-                return parse_header(data)[0].timeline
-            except FormatError:
-                continue
+            if timeline := timeline_of_segment(wal / name, self._vfs):
+                return timeline
         return b""
 
     # Snapshots
