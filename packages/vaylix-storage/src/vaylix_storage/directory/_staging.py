@@ -103,6 +103,17 @@ def is_bare(path: Path, vfs: Vfs) -> bool:
     return not vfs.list_subdirectories(path) and set(names) <= {f"{UNFINISHED_NAME}.tmp"}
 
 
+def is_leftover(path: Path, vfs: Vfs, *, report_name: str | None = None) -> bool:
+    """Return whether a directory is what an earlier attempt to build one has left.
+
+    A complete one counts if it has the file `report_name`.
+    """
+    if not vfs.is_directory(path):
+        return False
+    has_report = report_name is not None and vfs.exists(path / report_name)
+    return has_report or is_unfinished(path, vfs) or is_bare(path, vfs)
+
+
 def begin_building(path: Path, vfs: Vfs) -> None:
     """Make a directory and mark it as unfinished, both durably. Raises OSError."""
     vfs.make_directory(path)

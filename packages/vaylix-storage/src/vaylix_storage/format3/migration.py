@@ -45,6 +45,7 @@ from vaylix_storage.directory._staging import (
     finish_building,
     hand_over,
     is_bare,
+    is_leftover,
     is_unfinished,
     migrate_command,
     remove_built,
@@ -268,7 +269,7 @@ class _Migration:
         taken = None
         if vfs.exists(self._original):
             taken = self._original
-        elif vfs.exists(self._new) and not self._is_ours(self._new):
+        elif vfs.exists(self._new) and not is_leftover(self._new, vfs, report_name=_REPORT_NAME):
             taken = self._new
         if taken is not None:
             raise FileSystemError(
@@ -276,13 +277,6 @@ class _Migration:
                 path=taken,
                 remedy="remove or rename it",
             )
-
-    def _is_ours(self, path: Path) -> bool:
-        """Return whether a directory is what an earlier attempt left."""
-        vfs = self._vfs
-        return vfs.is_directory(path) and (
-            is_unfinished(path, vfs) or vfs.exists(path / _REPORT_NAME) or is_bare(path, vfs)
-        )
 
     def _is_whole(self, path: Path) -> bool:
         vfs = self._vfs

@@ -23,7 +23,7 @@ from vaylix_storage.directory._staging import (
     clear_built,
     finish_building,
     hand_over,
-    is_bare,
+    is_leftover,
     is_unfinished,
     remove_built,
     sibling,
@@ -152,7 +152,7 @@ def _clear(staging: Path, vfs: Vfs) -> None:
     """Remove what an earlier attempt has left."""
     if not vfs.exists(staging):
         return
-    if not (vfs.is_directory(staging) and (is_unfinished(staging, vfs) or is_bare(staging, vfs))):
+    if not is_leftover(staging, vfs):
         raise FileSystemError(
             "the name that the copy needs while it is built is taken",
             path=staging,
