@@ -90,7 +90,6 @@ def test_a_directory_is_read_to_exactly_what_it_holds(name: str) -> None:
     assert contents.entries == expected.entries()
     assert expected.contents is not None
     assert contents.last_sequence == expected.contents["last_sequence"]
-    assert contents.is_sealed == expected.facts.get("encrypted", True)
     entries = expected.facts.get("entries")
     if isinstance(entries, list) and entries:
         assert contents.last_term == entries[-1]["term"]

@@ -56,8 +56,7 @@ class Format3Contents(msgspec.Struct, frozen=True, kw_only=True):
     `last_term` its term and `last_timestamp_ms` the latest time in the snapshot or the log.
     `warnings` are messages about data that the reader skipped or found irregular.
 
-    `is_sealed` says that the directory has a keyring for encrypted files. `auth` is None if it has
-    no file of users and roles.
+    `auth` is None if the directory has no file of users and roles.
     """
 
     entries: dict[bytes, StoredEntry]
@@ -65,7 +64,6 @@ class Format3Contents(msgspec.Struct, frozen=True, kw_only=True):
     last_term: int
     last_timestamp_ms: int
     auth: Format3Auth | None
-    is_sealed: bool
     warnings: tuple[str, ...]
 
 
@@ -119,7 +117,6 @@ def read_directory(
         last_term=log.last_term,
         last_timestamp_ms=max(snapshot.updated_at_ms, log.last_timestamp_ms),
         auth=auth,
-        is_sealed=envelopes is not None,
         warnings=tuple(warnings),
     )
 
