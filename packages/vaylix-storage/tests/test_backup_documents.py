@@ -259,6 +259,8 @@ def test_limits_hold_for_every_entry_that_a_restore_would_write() -> None:
         assert failure.value.reason == fault
         with pytest.raises(BackupFormatError):
             verify_document(text.encode(), now_ms, limits=limits)
+        with pytest.raises(BackupFormatError):
+            restore_batches(document, now_ms=now_ms, restore_id=bytes(16), limits=limits)
     expired = BackupDocument(document.header, [BackupEntry(b"abc", b"", 50, 1)], {})
     assert check_document(expired, 50, at_the_bound) == 0
     with pytest.raises(BackupFormatError):

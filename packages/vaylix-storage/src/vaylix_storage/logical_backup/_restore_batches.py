@@ -21,7 +21,7 @@ from vaylix_storage.logical_backup._parser import check_document
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from vaylix_storage.logical_backup._document import BackupDocument, BackupEntry
+    from vaylix_storage.logical_backup._document import BackupDocument, BackupEntry, EntryLimits
 
 
 # Applying a chunk takes about two milliseconds, and no batch comes near the largest one.
@@ -34,7 +34,11 @@ _Item: TypeAlias = tuple[bytes, bytes, int, int, int]
 
 
 def restore_batches(
-    document: BackupDocument, *, now_ms: int, restore_id: bytes
+    document: BackupDocument,
+    *,
+    now_ms: int,
+    restore_id: bytes,
+    limits: EntryLimits | None = None,
 ) -> Iterator[list[Command]]:
     """Return the commands of a restore, a list for each batch, to be logged in this order.
 
@@ -46,7 +50,7 @@ def restore_batches(
     that do not fit into a batch. These checks pass over all entries, so call this function in a
     thread when a document is large. The returned iterator makes each batch in a millisecond.
     """
-    check_document(document, now_ms)
+    check_document(document, now_ms, limits)
     for entry in document.entries:
         if len(entry.key) + len(entry.value) > ENTRY_BYTES_MAX - _OVERHEAD_BYTES:
             raise EntryTooLargeError(
