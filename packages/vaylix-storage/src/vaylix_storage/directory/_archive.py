@@ -16,7 +16,7 @@ The *storage keys* are the keys that encrypt the log and the snapshots.
 from __future__ import annotations
 
 import re
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import pairwise
 from math import inf
 from pathlib import Path
@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage._names import SNAPSHOTS_NAME, WAL_NAME
-from vaylix_storage._vfs import file_size, files_are_equal, read_file
+from vaylix_storage._vfs import file_size, files_are_equal, read_file, sync_new_name
 from vaylix_storage.directory._staging import copy_file
 from vaylix_storage.errors import CorruptionError, ForeignFormatError, file_errors
 from vaylix_storage.format._segment_format import HEADER_BYTES, padding_of, parse_header
@@ -62,14 +62,6 @@ class ArchivedSnapshot(msgspec.Struct, frozen=True):
     path: Path
     header: SnapshotHeader
     size_bytes: int
-
-
-class ArchivedTimeline(msgspec.Struct, frozen=True):
-    """All that an archive holds of one timeline, in the order of the log."""
-
-    timeline: bytes
-    segments: tuple[ArchivedSegment, ...]
-    snapshots: tuple[ArchivedSnapshot, ...]
 
 
 class ArchivePeriod(msgspec.Struct, frozen=True, eq=False):
@@ -111,24 +103,12 @@ def archive_snapshot(path: Path, archive: Path, *, vfs: Vfs, timeline: bytes) ->
     return _archive(path, archive / timeline.hex() / SNAPSHOTS_NAME, vfs)
 
 
-def list_archive(archive: Path, *, vfs: Vfs) -> tuple[ArchivedTimeline, ...]:
-    """Return what an archive holds, by timeline; only headers are read, and no key is needed.
-
-    A directory that does not exist holds nothing. Raises CorruptionError, ForeignFormatError,
-    FileSystemError.
-    """
-    periods = list_periods(archive, vfs)
-    timelines = []
-    for timeline in dict.fromkeys(period.timeline for period in periods):
-        own = [period for period in periods if period.timeline == timeline]
-        segments = tuple(segment for period in own for segment in period.segments)
-        snapshots = tuple(snapshot for period in own for snapshot in period.snapshots)
-        timelines.append(ArchivedTimeline(timeline, segments, snapshots))
-    return tuple(timelines)
-
-
 def list_periods(archive: Path, vfs: Vfs) -> list[ArchivePeriod]:
-    """Return the periods of all timelines, the oldest of each first; as `list_archive`."""
+    """Return the periods of all timelines, the oldest of each first.
+
+    Only headers are read, and no key is needed. A directory that does not exist holds nothing.
+    Raises CorruptionError, ForeignFormatError, FileSystemError.
+    """
     return [_list_period(*found, vfs) for found in period_directories(archive, vfs)]
 
 
@@ -225,13 +205,7 @@ def _copy(source: Path, target: Path, vfs: Vfs) -> None:
             remedy="check the volume of the archive",
         )
     vfs.rename(staging, target)
-    try:
-        vfs.sync_directory(target.parent)
-    except OSError:
-        # The name can be seen, but may never reach the disk. It must not be relied on.
-        with suppress(OSError):
-            vfs.unlink(target)
-        raise
+    sync_new_name(vfs, target)
 
 
 def files_in(directory: Path, vfs: Vfs) -> list[Path]:
