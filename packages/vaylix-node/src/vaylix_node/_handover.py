@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from vaylix_node._errors import NotAppliedError, OutcomeUnknownError
 from vaylix_node.internal.members.leadership import transfer_to_best
 from vaylix_node.internal.network.wire import TransferLeader
+from vaylix_node.internal.raft.successors import Cause
 from vaylix_replication.errors import RefusedError
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ def _begin(runtime: Runtime, successor: str | None) -> None:
     if raft is None or raft.leader_id is None:
         raise NotAppliedError(runtime.explain())
     if successor is None:
-        has_begun = transfer_to_best(driver, peers.connected_address) is not None
+        has_begun = transfer_to_best(driver, Cause.LEAVING, peers.connected_address) is not None
     elif successor not in raft.configuration.voters:
         voters = ", ".join(raft.configuration.voters)
         raise NotAppliedError(f"{successor} is not a voter; choose one of {voters}")

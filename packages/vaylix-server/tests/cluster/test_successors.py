@@ -16,7 +16,7 @@ async def hold_back(node, leader, command):
     """Send a command to a follower, and return when the leader knows of it and of no other."""
     assert await send(node, command) == vtp.Ok()
     driver = leader.server.services.cluster._driver
-    await until(lambda: driver.unready_members == {node.name})
+    await until(lambda: [n for n, said in driver.reports.items() if said.is_unready] == [node.name])
 
 
 @pytest.mark.parametrize(

@@ -151,6 +151,14 @@ class Replication:
             "0 turns the comparison off.",
         ),
     )
+    leader_priority: int = field(
+        default=1,
+        metadata=per_node(
+            Number(0, 1000),
+            "The healthy voter with the highest priority gets the lead. Any voter leads if no "
+            "other can, also with 0.",
+        ),
+    )
     follower_mode: str = field(
         default="serve",
         metadata=uniform(

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.network.links import BACKOFF_SECONDS_MAX
 from vaylix_node.internal.network.wire import TransferLeader
+from vaylix_node.internal.raft.successors import Cause
 from vaylix_node.internal.system.addresses import host_of, is_loopback
 from vaylix_replication.errors import RefusedError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Container
 
     from vaylix_node.internal.events import Events
     from vaylix_node.internal.network.peers import Peers
@@ -31,30 +32,17 @@ _HANDOVER_CHECK_SECONDS: Final = 0.01
 
 
 def transfer_to_best(
-    driver: Driver, has_link: Callable[[str], object] = bool, *, needs_ready: bool = False
+    driver: Driver,
+    cause: Cause,
+    accepts: Callable[[str], object] = bool,
+    *,
+    among: Container[str] | None = None,
 ) -> str | None:
-    """Transfer leadership to the most up-to-date fit voter; return its name if that has begun.
-
-    A voter that answers and is ready comes before all others. With `needs_ready`, no other will do.
-    """
-    status = driver.status.raft
-    if status is None or not driver.status.is_active_leader:
-        return None
-    fit = set(status.configuration.voters) - driver.unfit_leaders
-    voters = [peer for peer in status.peers if peer.node_id in fit and has_link(peer.node_id)]
-    ready = [
-        peer
-        for peer in voters
-        # `match` is 0 until a member has answered in this term.
-        if peer.match and peer.contact_ticks < driver.status.election_ticks_min
-        if peer.node_id not in driver.unready_members
-    ]
-    if not (ready if needs_ready else voters):
-        return None
-    successor = max(ready or voters, key=lambda peer: (peer.match, -peer.contact_ticks))
-    with suppress(RefusedError):
-        driver.transfer_to(successor.node_id)
-        return successor.node_id
+    """Transfer leadership to the best successor that is accepted; return it if that has begun."""
+    for peer in driver.rank_successors(cause, among):
+        if accepts(peer.node_id):
+            driver.transfer_to(peer.node_id, waits=cause is not Cause.LOST_ENTRIES)
+            return peer.node_id
     return None
 
 
@@ -94,7 +82,7 @@ class Leadership:
         find_link, raft = self._peers.connected_address, status.raft
         if raft is None or not status.is_leader:
             return
-        successor = raft.transferee or transfer_to_best(self._driver, find_link)
+        successor = raft.transferee or transfer_to_best(self._driver, Cause.LEAVING, find_link)
         deadline = now() + min(self._election_seconds, timeout_seconds)
         # When a whole cluster stops, the successor may end first.
         while successor and find_link(successor) and now() < deadline:

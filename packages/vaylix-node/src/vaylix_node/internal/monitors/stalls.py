@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.members.leadership import transfer_to_best
+from vaylix_node.internal.raft.successors import Cause
 from vaylix_replication.errors import RefusedError
 
 if TYPE_CHECKING:
@@ -106,5 +107,6 @@ class StallWatch:
         self._next_probe_at = self._ticks + self._pause_ticks
         self._pause_ticks *= 2
         is_quick = self._ticks - logged_at <= max(self._timeout_ticks // _QUICK_PART, 1)
-        if is_quick and transfer_to_best(driver):
+        quick = {peer.node_id for peer in status.peers if peer.match >= index}
+        if is_quick and transfer_to_best(driver, Cause.STALLED_WRITES, among=quick):
             self._events.warn("handing leadership over, since the disk of this node has stalled")

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_node import DirectoryError
 from vaylix_node.internal.members.leadership import transfer_to_best
+from vaylix_node.internal.raft.successors import Cause
 from vaylix_server.cluster.monitors.data_record import (
     AGREED_NAME,
     DIVERGED_NAME,
@@ -173,7 +174,7 @@ class DataCheck:
             self._agreed_at = self._driver.status.now()
             self._resolve()
         elif self._driver.status.is_leader and status.transferee is None:
-            transfer_to_best(self._driver)
+            transfer_to_best(self._driver, Cause.LEAVING)
 
     async def wait_saved(self) -> None:
         """Return when no file is being written."""

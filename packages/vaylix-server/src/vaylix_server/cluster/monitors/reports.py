@@ -33,13 +33,9 @@ class MemberReports:
         oldest = self._driver.now() - self.timeout_ms / 1000
         return {name: report for name, (report, at) in self._reports.items() if at >= oldest}
 
-    def diverged(self) -> set[str]:
-        """Return the members whose last report, however old, says that they have diverged."""
-        return {name for name, (report, _) in self._reports.items() if report.is_diverged}
-
-    def unready(self) -> set[str]:
-        """Return the members whose last report says that another should lead."""
-        return {name for name, (report, _) in self._reports.items() if report.is_unready}
+    def priority(self, name: str) -> int | None:
+        """Return the priority in the last report of a member, however old."""
+        return self._reports[name][0].for_ranking().priority if name in self._reports else None
 
     def cut_links(self) -> set[frozenset[str]]:
         """Return the pairs of members of which one does not reach the other."""
@@ -48,10 +44,6 @@ class MemberReports:
             for name, report in self.recent().items()
             for other in report.unreached
         }
-
-    def losing_terms(self) -> dict[str, int]:
-        """Return, by member, the term of the leader that its forwarded writes do not reach."""
-        return {name: report.losing_term for name, report in self.recent().items()}
 
     def cache_shares(self) -> list[float]:
         """Return how far caches must shrink for each voter.
