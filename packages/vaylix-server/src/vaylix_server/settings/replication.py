@@ -9,6 +9,7 @@ from vaylix_node.internal.system.addresses import host_of, is_local, is_loopback
 from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
+    LIVE,
     U32,
     U64,
     Choice,
@@ -153,7 +154,8 @@ class Replication:
     )
     leader_priority: int = field(
         default=1,
-        metadata=per_node(
+        metadata=LIVE
+        | per_node(
             Number(0, 1000),
             "The healthy voter with the highest priority gets the lead. Any voter leads if no "
             "other can, also with 0.",
