@@ -10,6 +10,7 @@ from contextvars import Context
 from dataclasses import dataclass
 
 from simulation import audit_records, log_time, resets
+from simulation.handovers import handovers
 from simulation.reached import State, reach
 from simulation.rules import ViolationError, fail_scenario
 from simulation.world.disk_faults import DiskFaults
@@ -21,7 +22,7 @@ from vaylix_node.internal.raft.clock import ClusterClock
 from vaylix_node.internal.raft.driver import Driver
 from vaylix_node.internal.raft.log import ReplicationLog
 from vaylix_replication import RaftNode, _elections
-from vaylix_replication.messages import Vote, VoteReply
+from vaylix_replication.messages import TimeoutNow, Vote, VoteReply
 from vaylix_server.state.history import History
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.streams.hub import Hub
@@ -49,6 +50,9 @@ def install():
     _observe(StateMachine, "replace_with", _on_snapshot)
     _observe(WritePath, "replace_state", _on_replaced_state)
     _observe(Driver, "change_members", _on_member_change)
+    _observe(Driver, "join", handovers.on_join)
+    _observe(Driver, "transfer_to", handovers.on_transfer)
+    _observe(ServerProcess, "write", handovers.on_log_line)
     _observe(ClusterClock, "lead", log_time.on_new_leader)
     _observe(ServerProcess, "write", _on_log_line)
     _observe(DiskFaults, "before", _on_file_operation)
@@ -74,6 +78,9 @@ def _on_send(_peers, messages):
     for recipient, message in messages:
         if type(message) is Vote:
             _on_vote(message, message.sender)
+            handovers.on_vote_request(message)
+        elif type(message) is TimeoutNow:
+            handovers.on_timeout_now(message, recipient)
         elif type(message) is VoteReply and message.granted:
             _on_vote(message, recipient)
 

@@ -16,6 +16,7 @@ from http import HTTPStatus
 from itertools import combinations
 
 from simulation.balancer import probe
+from simulation.handovers import Reason, handovers
 from simulation.node import RefusedError
 from simulation.reached import State, reach
 from simulation.rules import eventually, expect, require
@@ -189,17 +190,17 @@ async def no_election(site, *, has_quick_moments=False):
     """For a fault that another leader would have, too. The site must be settled.
 
     If the disks have quick moments, the others can pass the test of a leader whose write has
-    stalled. Each handover for such a stall excuses one election.
+    stalled. A handover for such a stall, or for a priority, excuses the election that it causes.
     """
-    processes = [node.process for node in site.running if has_quick_moments]
-    earlier_handovers = sum(process.stall_handovers for process in processes)
-    before = await site.leader.ask("health")
+    excuses = {Reason.PRIORITY, Reason.STALL} if has_quick_moments else {Reason.PRIORITY}
+    leader = site.leader
+    before = await leader.ask("health")
     yield
-    after = await site.leader.ask("health")
-    excused = sum(process.stall_handovers for process in processes) - earlier_handovers
-    elections = int(after["current_term"]) - int(before["current_term"])
-    holds = elections <= excused if elections else after["role"] == "leader"
-    require(holds, "a slow link, or slow disks on all nodes, cause no election", after)
+    after = await leader.ask("health")
+    terms = range(int(before["current_term"]) + 1, int(after["current_term"]) + 1)
+    causes = [handovers.cause_of(leader, term) for term in terms]
+    holds = excuses.issuperset(causes) if causes else after["role"] == "leader"
+    require(holds, "a slow link, or slow disks on all nodes, cause no election", causes, after)
 
 
 async def reports_of_slow_disks_end(site):

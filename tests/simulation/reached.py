@@ -50,6 +50,8 @@ class State(StrEnum):
     TRANSACTION_OUTCOME_UNKNOWN = "transaction with an unknown outcome"
     HANDOVER_FOR_LOST_ENTRIES = "leader whose entries are lost is replaced"
     HANDOVER_FOR_STUTTER = "leader whose disk stutters is replaced"
+    HANDOVER_JUDGED = "as many nodes serve after a handover as before"
+    LEAD_MOVES_BY_PRIORITY = "follower gets the highest priority"
     STALL_REPORTED = "leader reports that writes are stalled"
     SPARE_LEADER_STOPPED = "leader stopped while one node may fail"
     SPARE_FOLLOWER_STOPPED = "follower stopped while one node may fail"

@@ -33,7 +33,7 @@ TOOLS_WITHOUT_ACTION = {"config", "engine", "plugins", "storage migrate"}
 # The administrative commands that change the state of one node only, or none.
 NO_CLUSTER_STATE = re.compile(
     r"Show.*|Info|Metrics.*|Backup.*|RestoreCheck.*|Save|Snapshot|Maintenance.*|.*Replication"
-    r"|PromoteFollower|UnlockUser|CloseClient"
+    r"|PromoteFollower|UnlockUser|CloseClient|ReloadSettings"
 )
 
 # The first test waits for the workers, which play all scenarios side by side.

@@ -16,6 +16,7 @@ from simulation.actions.partitions import (
     cut_pairs,
 )
 from simulation.actions.registry import action, skip_unless
+from simulation.handovers import handovers
 from simulation.node import RefusedError
 from simulation.progress import LARGE_BYTES, Limits
 from simulation.reached import State, reach
@@ -200,6 +201,20 @@ async def stutter_disk(site, node):
             reach(State.HANDOVER_FOR_STUTTER)
         await progress.tolerance_is_true(site, site.draw.choice(site.running))
         end()
+        await progress.reports_of_slow_disks_end(site)
+
+
+@action(weight=1, **_ON_A_MEMBER)
+async def stutter_disk_without_successor(site, _node):
+    """Any other leader would leave a follower without one."""
+    async with site.workload.paused():
+        await _settle(site)
+        heal = _cut_between_followers(site)
+        await asyncio.sleep(handovers.notice_seconds)
+        end = disk_faults.delay_syncs([site.leader.process.volume], _stutter)
+        await progress.writes_work_or_are_reported(site, _STUTTER_SECONDS + 15)
+        end()
+        heal()
         await progress.reports_of_slow_disks_end(site)
 
 
