@@ -157,6 +157,27 @@ def shorten_log(client: SocketClient) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
+def test_a_node_of_the_release_has_the_default_priority(release: Path, tmp_path: Path) -> None:
+    old, new, _ = old_and_new(release, tmp_path)
+    with ExitStack() as stack:
+        stack.push(old)
+        stack.push(new)
+        nodes = [old.start("n1"), *(new.start(name, "--leader-priority=0") for name in NAMES[1:])]
+        for node in nodes:
+            node.wait_until_listening()
+        wait_until(lambda: old.health("n1")["role"] == "leader")
+        assert old.nodes.pop("n1").stop() == 0
+        leader = new.wait_for_leader()
+        old.start("n1").wait_until_listening()
+        with new.admin(leader) as client:
+            wait_for_view(client, {"member.n1.priority": "1", "member.n2.priority": "0"})
+        wait_until(lambda: old.health("n1")["role"] == "leader")
+        with old.admin("n1") as client:
+            wait_for_view(client, {"member.n2.state": "ok", "member.n3.state": "ok"})
+
+
+@pytest.mark.long
 @pytest.mark.smoke
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:

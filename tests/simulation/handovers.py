@@ -42,6 +42,8 @@ class Handovers:
         self._drivers = {}
         # By cluster and term.
         self._handovers = {}
+        self._led = set()
+        # By process.
         self._last = {}
 
     @property
@@ -50,8 +52,12 @@ class Handovers:
         return max(3, timeouts.election_seconds_max) + 3
 
     def cause_of(self, node, term):
-        """Return the reason for the handover that has begun this term, if one has."""
-        handover = self._handovers.get((_cluster_id(self._drivers[node.process]), term - 1))
+        """Return the reason for the handover that has caused the election of a term, if one has."""
+        cluster_id = _cluster_id(self._drivers[node.process])
+        # An election without a winner causes the next one.
+        while term > 1 and (cluster_id, term - 1) not in self._led:
+            term -= 1
+        handover = self._handovers.get((cluster_id, term - 1))
         return handover.reason if handover and handover.is_obeyed else None
 
     def on_join(self, driver, _identity):
@@ -73,7 +79,9 @@ class Handovers:
 
     def on_log_line(self, process, text):
         if f"] {process.name} leads in term " in text:
-            self.turns[process.name].add(self._drivers[process].status.term)
+            driver = self._drivers[process]
+            self.turns[process.name].add(driver.status.term)
+            self._led.add((_cluster_id(driver), driver.status.term))
         for reason in (each for each in Reason if text.rstrip().endswith(each.value)):
             handover = self._last[process]
             handover.reason = reason

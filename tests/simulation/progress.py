@@ -199,6 +199,7 @@ async def no_election(site, *, has_quick_moments=False):
     after = await leader.ask("health")
     terms = range(int(before["current_term"]) + 1, int(after["current_term"]) + 1)
     causes = [handovers.cause_of(leader, term) for term in terms]
+    reach(State.ELECTION_EXCUSED, when=causes)
     holds = excuses.issuperset(causes) if causes else after["role"] == "leader"
     require(holds, "a slow link, or slow disks on all nodes, cause no election", causes, after)
 

@@ -51,6 +51,7 @@ class State(StrEnum):
     HANDOVER_FOR_LOST_ENTRIES = "leader whose entries are lost is replaced"
     HANDOVER_FOR_STUTTER = "leader whose disk stutters is replaced"
     HANDOVER_JUDGED = "as many nodes serve after a handover as before"
+    ELECTION_EXCUSED = "handover while a fault must cause no election"
     LEAD_MOVES_BY_PRIORITY = "follower gets the highest priority"
     STALL_REPORTED = "leader reports that writes are stalled"
     SPARE_LEADER_STOPPED = "leader stopped while one node may fail"

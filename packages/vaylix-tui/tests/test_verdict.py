@@ -415,6 +415,14 @@ def test_followers_that_do_not_reach_each_other_are_named():
     assert verdict.consequence.startswith("Writes continue. No node may fail.")
 
 
+def test_a_promotion_that_overrules_the_priorities_is_named():
+    leader = node("node-1")
+    leader.replication.update(leader_kept_by="promote_follower")
+    verdict = assess(cluster(leader, *HEALTHY[1:]))
+    assert verdict.grade is Grade.GOOD
+    assert verdict.consequence.endswith(" node-1 leads by promotion, not by priority.")
+
+
 def with_ack_mode(mode, *nodes):
     changed = (
         replace(each, replication={**each.replication, "write_ack_mode": mode}) for each in nodes

@@ -38,6 +38,7 @@ _CLUSTER_SETTINGS: Final = (
     "replication_election_timeout_min_ms",
     "replication_election_timeout_max_ms",
     "data_check_interval_seconds",
+    "leader_priority",
     "follower_mode",
     "tls_peer_ca",
 )

@@ -154,12 +154,12 @@ class Replication:
     )
     leader_priority: int = field(
         default=1,
-        metadata=LIVE
-        | per_node(
+        metadata=per_node(
             Number(0, 1000),
             "The healthy voter with the highest priority gets the lead. Any voter leads if no "
             "other can, also with 0.",
-        ),
+        )
+        | LIVE,
     )
     follower_mode: str = field(
         default="serve",
