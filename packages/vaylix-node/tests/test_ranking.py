@@ -62,7 +62,7 @@ def test_the_priority_decides_among_healthy_voters(cause):
         {"is_unready": True},
         {"has_slow_disk": True},
         {"delays_votes": True},
-        {"has_timeouts": True},
+        {"stall": "no answer"},
         {"losing_term": TERM},
         {"unreached": ("r",)},
     ],

@@ -207,7 +207,7 @@ class TestServers:
             await best.stop()
             await leads(near)
             assert far.output.getvalue().count(f"{far.name} leads in term") == turns
-            await shows(far, f"member.{best.name}.priority", "3")
+            await shows(far, f"member.{near.name}.priority", "2")
             await best.start()
             await leads(best)
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 if TYPE_CHECKING:
     from collections.abc import Container, Mapping
 
@@ -26,7 +28,7 @@ class Cause(Enum):
     PRIORITY = auto()
 
 
-class Report(NamedTuple):
+class Report(msgspec.Struct, frozen=True):
     """What a member has last said of itself. An embedded node says nothing."""
 
     priority: int = 1
@@ -35,7 +37,8 @@ class Report(NamedTuple):
     is_in_maintenance: bool = False
     has_slow_disk: bool = False
     delays_votes: bool = False
-    has_timeouts: bool = False
+    # Why its writes keep timing out.
+    stall: str | None = None
     # The voters that it does not reach.
     unreached: tuple[str, ...] = ()
     # The term of the leader to which its forwarded writes get lost.
@@ -106,7 +109,7 @@ def rank_successors(
             takes_writes=not own.is_in_maintenance,
             reach=-len(cut),
             has_quick_disk=not (own.has_slow_disk or own.delays_votes),
-            gets_through=not own.has_timeouts and own.losing_term != status.term,
+            gets_through=own.stall is None and own.losing_term != status.term,
             keeps_up=peer.match >= recent_commit,
             priority=own.priority,
             match=peer.match,

@@ -8,6 +8,7 @@ next wait. Every node counts the turns: any may lead next, and one that crashes 
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.members.leadership import transfer_to_best
@@ -36,8 +37,8 @@ class PreferredLeader:
         self._events = events
         self._tick_count = 0
         self._priorities: dict[str, int] = {}
-        # By voter that would be a better leader: for how long it has kept up.
-        self._steady_ms: dict[str, float] = {}
+        # By voter that would be a better leader: for how much longer it must keep up.
+        self._due_in_ms: dict[str, float] = {}
         # When which node began to lead or was asked to, oldest first.
         self._turns: deque[tuple[float, str]] = deque(maxlen=_TURNS_MAX)
         # Whether this node leads by PROMOTE FOLLOWER, and no priority has changed since.
@@ -49,26 +50,21 @@ class PreferredLeader:
         assert status is not None
         elapsed_ms = (driver.status.tick_count - self._tick_count) * driver.status.tick_ms
         self._tick_count = driver.status.tick_count
-        known, self._priorities = (
-            self._priorities,
-            {n: r.priority for n, r in driver.reports.items()},
-        )
-        if any(
-            known.get(name, priority) != priority for name, priority in self._priorities.items()
-        ):
-            self.is_promoted = False
+        for name, report in driver.reports.items():
+            if self._priorities.setdefault(name, report.priority) != report.priority:
+                self._priorities[name], self.is_promoted = report.priority, False
         if status.transferee is None and status.leader_id is not None:
             self._note_turn(status.leader_id)
         is_free = status.transferee is None and len({*self._priorities.values()}) > 1
-        before, self._steady_ms = self._steady_ms, {}
-        due_in_ms = {}
+        before, self._due_in_ms = self._due_in_ms, {}
         for peer in driver.rank_successors(Cause.PRIORITY) if is_free else ():
             name, wait_ms = peer.node_id, self._wait_ms(peer.node_id)
-            weight = 1 if peer.match >= driver.recent_commit else -_LAG_WEIGHT
-            self._steady_ms[name] = min(max(0, before.get(name, 0) + weight * elapsed_ms), wait_ms)
-            due_in_ms[name] = wait_ms - self._steady_ms[name]
-        best = next((name for name, ms in due_in_ms.items() if ms < _SOON_MS), None)
-        if best is None or due_in_ms[best] or is_busy or self.is_promoted:
+            step_ms = (
+                -elapsed_ms if peer.match >= driver.recent_commit else _LAG_WEIGHT * elapsed_ms
+            )
+            self._due_in_ms[name] = max(0, min(before.get(name, inf) + step_ms, wait_ms))
+        best = next((name for name, ms in self._due_in_ms.items() if ms < _SOON_MS), None)
+        if best is None or self._due_in_ms[best] or is_busy or self.is_promoted:
             return
         if transfer_to_best(driver, Cause.PRIORITY, lambda name: name == best):
             self._note_turn(best)

@@ -33,10 +33,6 @@ class MemberReports:
         oldest = self._driver.now() - self.timeout_ms / 1000
         return {name: report for name, (report, at) in self._reports.items() if at >= oldest}
 
-    def priority(self, name: str) -> int | None:
-        """Return the priority in the last report of a member, however old."""
-        return self._reports[name][0].for_ranking().priority if name in self._reports else None
-
     def cut_links(self) -> set[frozenset[str]]:
         """Return the pairs of members of which one does not reach the other."""
         return {
