@@ -92,19 +92,19 @@ class Handovers:
                 task.add_done_callback(loop.fail_with)
 
     def _serving(self):
-        """Return the nodes that lead, or that hear the leader of their term."""
+        """Return the nodes that lead, or that answer the leader of their term."""
         statuses = {
             node: driver.status
             for node in self.site.running
             if (driver := self._drivers.get(node.process)) and node.process.withheld is None
         }
-        leaders = {(each.node_id, each.term) for each in statuses.values() if each.is_leader}
-        return {
-            node
-            for node, status in statuses.items()
-            if (status.leader_id, status.term) in leaders
-            if status.is_leader or status.raft.contact_ticks < status.election_ticks_min
+        led = {
+            (name, each.term)
+            for each in statuses.values()
+            if each.is_leader
+            for name in (each.node_id, *_answering(each))
         }
+        return {node for node, status in statuses.items() if (node.name, status.term) in led}
 
     async def _no_fewer_serve(self, process, handover, before):
         known_at = unix_time() - self.notice_seconds
@@ -117,6 +117,11 @@ class Handovers:
                 return
         rule = "no handover leaves fewer nodes serving"
         require(False, rule, process.name, handover, "serving:", sorted(map(str, after)))
+
+
+def _answering(leader):
+    peers = leader.raft.peers
+    return [peer.node_id for peer in peers if peer.contact_ticks < leader.election_ticks_min]
 
 
 def _cluster_id(driver):
