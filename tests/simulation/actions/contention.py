@@ -60,7 +60,7 @@ async def pass_lock_on(site, node):
 async def pass_lock_on_after_fault(site, node):
     """The waiters have begun before a fault of the node. One of them is frozen after it."""
     async with _healthy_period(site, site.leader) as start:
-        skip_unless(can_serve_without(site, node))
+        skip_unless(can_serve_without(site, node) and all(map(site.is_preferred, site.voters)))
         contests = [Contest(site, f"contest/{next(site.numbers)}")]
         for _ in range(6):
             # Some wait at a node that need not lead, and go on only if it serves after the fault.
@@ -148,6 +148,8 @@ async def _healthy_period(site, node):
     async with site.workload.paused():
         await invariants.check(site)
         skip_unless(site.accepts_writes and site.ready == site.running and site.victim is None)
+        # The time limits allow for no handover.
+        skip_unless(site.is_preferred(site.leader))
         node = node if node in site.nodes_for_writes else site.leader
         with ExitStack() as programs:
             yield start
