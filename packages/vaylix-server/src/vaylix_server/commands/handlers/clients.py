@@ -31,8 +31,8 @@ def _show_clients(caller: Caller, _request: Request) -> Action:
 
 
 def _show_slow(caller: Caller, _request: Request) -> Action:
-    recent = caller.services.slow_log.recent
-    return bounded_entries((b"%d" % number, str(command).encode()) for number, command in recent)
+    recent, cover = caller.services.slow_log.recent, caller.login.readable
+    return bounded_entries((b"%d" % number, each.text(cover).encode()) for number, each in recent)
 
 
 def _close_client(caller: Caller, request: Request) -> Action:
