@@ -9,6 +9,7 @@ from vaylix_node.internal.system.addresses import host_of, is_local, is_loopback
 from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
+    LIVE,
     U32,
     U64,
     Choice,
@@ -150,6 +151,15 @@ class Replication:
             "Interval at which nodes compare digests of their data; the same on every node. "
             "0 turns the comparison off.",
         ),
+    )
+    leader_priority: int = field(
+        default=1,
+        metadata=per_node(
+            Number(0, 1000),
+            "The healthy voter with the highest priority gets the lead. Any voter leads if no "
+            "other can, also with 0.",
+        )
+        | LIVE,
     )
     follower_mode: str = field(
         default="serve",
