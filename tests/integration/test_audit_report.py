@@ -363,7 +363,7 @@ async def test_each_cell_and_each_row_from_the_user_on_finds_its_record(tmp_path
         assert {"slow SET", "SET", "UNLOCK_USER"} <= {row[2] for row in rows}
         for row in rows:
             cells = [cell for cell in row if cell != "-"]
-            for text in (" ".join(cells), *cells[2:]):
+            for text in (" ".join(row), *cells[2:]):
                 page = await node.fields(vtp.SearchAudit(text, count=1000))
                 assert any(map(str.isdecimal, page)), text
             assert row in await table(node, " ".join(cells))

@@ -109,7 +109,8 @@ def matches(query: AuditQuery, line: bytes) -> bool:
 @lru_cache(maxsize=1)
 def _words(text: str) -> list[str]:
     """Split a text at the spaces outside of quotes, and decode its JSON strings."""
-    words = _WORD.findall(text) or [text]
+    # A report shows an empty cell as a dash.
+    words = [word for word in _WORD.findall(text) if word != "-"] or [text]
     return [_QUOTED.sub(lambda quoted: json.loads(quoted[0]), word) for word in words]
 
 
