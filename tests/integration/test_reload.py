@@ -191,7 +191,28 @@ async def test_the_new_password_of_one_member_holds_at_all_and_admits_nodes(tmp_
         await replica.wait_for_line("replica")
 
 
-async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(tmp_path, monkeypatch):
+async def test_a_password_that_a_paused_node_withdraws_does_not_undo_a_change(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("vaylix_server.app.new_password._WAIT_SECONDS", 0)
+    async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
+        leader, paused, _ = await cluster.roles()
+        assert await paused.ask(vtp.PauseReplication()) == vtp.Ok()
+        await paused.wait_for(ready="false")
+        file = Configured(paused.server)
+        await file.reload(password="Never-Logged-1")
+        await file.reload()
+        await Configured(leader.server).reload(password=NEW)
+        await leader.wait_for_line("has the configured password")
+        assert await paused.ask(vtp.ResumeReplication()) == vtp.Ok()
+        await paused.wait_for_line("keeps the password that was set earlier")
+        await leader.connect()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(
+    tmp_path, monkeypatch, restarts
+):
     monkeypatch.setattr("vaylix_server.app.new_password._WAIT_SECONDS", 0)
     async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
         leader, *others = await cluster.roles()
@@ -200,6 +221,9 @@ async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(tmp
             await node.stop()
         assert "waits for a leader" in (await file.reload(password=NEW))["warning"]
         assert await file.reload() == {"applied": "password"}
+        if restarts:
+            await leader.stop()
+            await leader.start(logs_in=False)
         await others[0].start(logs_in=False)
         administrator = leader.server.services.cluster._administrator
 
