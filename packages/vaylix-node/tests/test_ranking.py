@@ -60,6 +60,7 @@ def test_the_priority_decides_among_healthy_voters(cause):
     [
         IN_MAINTENANCE,
         {"is_unready": True},
+        {"lacks_memory": True},
         {"has_slow_disk": True},
         {"delays_votes": True},
         {"stall": "no answer"},
@@ -104,6 +105,13 @@ def test_a_leader_that_serves_strands_no_read_replica_unless_that_is_down(cause)
 @pytest.mark.parametrize("cause", VOLUNTARY - {Cause.LOST_ENTRIES})
 def test_a_leader_stays_if_the_others_are_in_maintenance(cause):
     assert rank(cause, b=IN_MAINTENANCE, c=IN_MAINTENANCE) == ""
+
+
+@pytest.mark.parametrize("cause", WHILE_SERVING)
+def test_a_leader_that_serves_passes_over_a_voter_that_is_shorter_of_memory(cause):
+    low = {"lacks_memory": True}
+    assert rank(cause, b=low, c=low) == ""
+    assert rank(cause, a=low | {"priority": 0}, b=low, c=low) == "bc"
 
 
 def test_a_slow_disk_is_better_than_a_hung_one_but_not_than_a_slow_one():

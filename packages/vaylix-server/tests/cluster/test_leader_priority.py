@@ -226,6 +226,47 @@ class TestServers:
             await leads(other)
             await shows(best, "leader_kept_by", None)
 
+    async def test_promoting_the_preferred_node_ends_a_promotion(self, tmp_path):
+        async with with_priorities(tmp_path, 1, 1, 5) as cluster:
+            chosen, other, best = cluster.nodes
+            await leads(best)
+            for node, kept_by in (chosen, "promote_follower"), (best, None):
+                await cluster.roles()
+                assert await send(node, "PROMOTE FOLLOWER") == vtp.Ok()
+                await shows(other, "seen_by", node.name)
+                await shows(other, "leader_kept_by", kept_by)
+
+    async def test_a_voter_that_is_low_on_memory_waits_for_more(self, tmp_path):
+        async with LocalCluster(tmp_path) as cluster:
+            leader, best, _ = await cluster.roles()
+            file = Configured(best.server)
+            await file.reload(leader_priority=2, max_memory_bytes=1)
+            await shows(leader, f"member.{best.name}.priority", "2")
+            assert await makes_no_transfer(leader)
+            await file.reload(leader_priority=2)
+            await leads(best)
+
+    async def test_a_read_replica_that_keeps_the_lead_in_place_is_named(self, tmp_path):
+        async with LocalCluster(tmp_path) as cluster:
+            leader, best, _ = await cluster.roles()
+            replica = await cluster.add(
+                "r", replication_upstream=f"127.0.0.1:{leader.settings.port}"
+            )
+            await cluster.roles()
+            heal = await cut(replica.server.services.cluster._member.peers, best.name)
+
+            async def is_known():
+                reports = leader.server.services.cluster._driver.reports
+                return "r" in reports and reports["r"].unreached
+
+            await shows(leader, "member.r.state", "ok")
+            await until(is_known)
+            await Configured(best.server).reload(leader_priority=2)
+            why = f"the lead does not move to {best.name}, which the read replica r does not reach"
+            await shows(leader, "warning", why)
+            heal()
+            await leads(best)
+
     async def test_a_leader_in_maintenance_keeps_the_lead(self, tmp_path):
         async with LocalCluster(tmp_path) as cluster:
             leader, best, _ = await cluster.roles()
