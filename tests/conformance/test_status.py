@@ -8,7 +8,7 @@ import pytest
 
 from vaylix_protocol import Get, MetricsProm, Set
 from vaylix_server.settings import Settings
-from vaylix_server.status.uniform_settings import UniformSettings
+from vaylix_server.status.uniform_settings import uniform_values
 
 CLUSTER = """
 node_id group_id role current_term leader_node_id leader_advertise_addr commit_index
@@ -132,7 +132,7 @@ usage.memory_bytes                          \d+
 usage.memory_limit_bytes                    \d+|none
 usage.uptime_seconds                        \d+
 """
-UNIFORM = UniformSettings(Settings()).report(b"")
+UNIFORM = uniform_values(Settings(), b"")
 # Requests, and what they add to counters other than those of connections and requests.
 COUNTED = {
     "auth vaylix wrong; auth vaylix vaylix": {"auth.failure": 1, "auth.success": 1},

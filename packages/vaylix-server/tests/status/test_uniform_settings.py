@@ -7,14 +7,14 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_server.settings import Settings
 from vaylix_server.settings.kinds import Agreement
-from vaylix_server.status.uniform_settings import UniformSettings
+from vaylix_server.status.uniform_settings import uniform_values
 from vaylix_server.testing import serve_in_memory
 
 KEY = bytes(range(32))
 
 
 def reported(key=KEY, **settings):
-    return UniformSettings(Settings(**settings)).report(key)
+    return uniform_values(Settings(**settings), key)
 
 
 @pytest.mark.parametrize("field", fields(Settings), ids=lambda field: field.name)

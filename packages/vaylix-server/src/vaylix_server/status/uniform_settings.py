@@ -18,34 +18,24 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 
-class UniformSettings:
-    """The values of the settings that are defined with `uniform` or `uniform_secret`."""
+def uniform_values(settings: Settings, cluster_secret: bytes) -> dict[str, object]:
+    """Return the settings that are defined with `uniform` or `uniform_secret`, by name.
 
-    def __init__(self, settings: Settings) -> None:
-        self._values: dict[str, object] = {}
-        self._secrets: dict[str, object] = {}
-        normalized = _normalized(settings)
-        for field in fields(Settings):
-            value = normalized.get(field.name, getattr(settings, field.name))
-            agreement = field.metadata.get("agreement")
-            if agreement is Agreement.UNIFORM_SECRET and value is not None:
-                self._secrets[field.name] = value
-            elif agreement in {Agreement.UNIFORM, Agreement.UNIFORM_SECRET}:
-                self._values[field.name] = value
-
-    def report(self, cluster_secret: bytes) -> dict[str, object]:
-        """Return the values by name. A secret is `#DIGEST/KEY_ID`, or `hidden` outside a cluster.
-
-        The digest is keyed with the random secret of the cluster, which no client can read. So a
-        reader cannot test a guess against it. Only digests with the same KEY_ID are comparable.
-        """
-        if not cluster_secret:
-            return self._values | dict.fromkeys(self._secrets, "hidden")
-        key_id = _digest(cluster_secret, "")
-        return self._values | {
-            name: f"#{_digest(cluster_secret, f'{name}={value}')}/{key_id}"
-            for name, value in self._secrets.items()
-        }
+    A secret is `#DIGEST/KEY_ID`, or `hidden` outside a cluster. The digest is keyed with the random
+    secret of the cluster, which no client can read. So a reader cannot test a guess against it.
+    Only digests with the same KEY_ID are comparable.
+    """
+    values: dict[str, object] = {}
+    normalized, key_id = _normalized(settings), _digest(cluster_secret, "")
+    for field in fields(Settings):
+        value = normalized.get(field.name, getattr(settings, field.name))
+        agreement = field.metadata.get("agreement")
+        if agreement is Agreement.UNIFORM_SECRET and value is not None:
+            digest = _digest(cluster_secret, f"{field.name}={value}")
+            values[field.name] = f"#{digest}/{key_id}" if cluster_secret else "hidden"
+        elif agreement in {Agreement.UNIFORM, Agreement.UNIFORM_SECRET}:
+            values[field.name] = value
+    return values
 
 
 def _digest(key: bytes, text: str) -> str:
