@@ -8,12 +8,13 @@ through the hash chain it covers all records before it.
 from __future__ import annotations
 
 import hmac
+import json
 import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_audit._chain import GENESIS, ChainHead, Line, has_unwritten_sector, split_lines
-from vaylix_audit._json import JsonError, JsonObject, encode_json, parse_json
+from vaylix_audit._json import encode_json
 from vaylix_audit.errors import NEW_LOG_REMEDY, CheckpointError
 
 if TYPE_CHECKING:
@@ -27,14 +28,13 @@ SIGNATURE_BYTES_MAX: Final = 1024
 CHECKPOINT_BYTES_MAX: Final = 4096
 _PREFIX: Final = b"vaylix audit checkpoint\n"
 _VERSION: Final = 1
-# A line without escapes. A server writes one each second, and a verification reads them all.
 # Earlier releases wrote the fraction of a clock that returns a float.
-_USUAL_LINE: Final = re.compile(
+_LINE: Final = re.compile(
     (
         rb'\{"checkpoint_version":1,"sequence":NUMBER,"event_hash":"(\w+)","log_bytes":NUMBER,'
         rb'"timestamp_ms":NUMBER(?:\.[0-9]+)?,'
-        rb'"signature_algorithm":"([\w-]+)","signature":"([0-9a-f]*)"\}'
-    ).replace(b"NUMBER", b"(0|[1-9][0-9]{0,18})")
+        rb'"signature_algorithm":(".*"),"signature":"([0-9a-f]*)"\}'
+    ).replace(b"NUMBER", b"(0|[1-9][0-9]{0,19})")
 )
 
 
@@ -120,7 +120,7 @@ NO_CHECKPOINTS: Final = CheckpointScan(None, 0, 0, lacks_newline=False, is_torn=
 def sign_checkpoint(head: ChainHead, timestamp_ms: int, signer: Signer) -> Checkpoint:
     """Make a checkpoint of this position."""
     unsigned = Checkpoint(head, timestamp_ms, signer.algorithm, b"")
-    signature = signer.sign(_message(unsigned))
+    signature = signer.sign(_PREFIX + encode_json(_signed_fields(unsigned)).encode())
     assert len(signature) <= SIGNATURE_BYTES_MAX, "this signature could not be read again"
     return Checkpoint(head, timestamp_ms, signer.algorithm, signature)
 
@@ -179,10 +179,6 @@ def _signed_fields(checkpoint: Checkpoint) -> dict[str, str | int | dict[str, st
     }
 
 
-def _message(checkpoint: Checkpoint) -> bytes:
-    return _PREFIX + encode_json(_signed_fields(checkpoint)).encode()
-
-
 def _is_signed(checkpoint: Checkpoint, line: bytes, signer: Signer) -> bool:
     message = _PREFIX + line.rpartition(b',"signature":')[0] + b"}"
     return checkpoint.algorithm == signer.algorithm and signer.verify(message, checkpoint.signature)
@@ -190,34 +186,14 @@ def _is_signed(checkpoint: Checkpoint, line: bytes, signer: Signer) -> bool:
 
 def _decode(line: bytes) -> Checkpoint | None:
     """Return the checkpoint of a line, or None if the line is not exactly one."""
-    if (found := _USUAL_LINE.fullmatch(line)) and len(found[6]) % 2 == 0:
-        head = ChainHead(int(found[1]), found[2].decode(), int(found[3]))
-        return Checkpoint(head, int(found[4]), found[5].decode(), bytes.fromhex(found[6].decode()))
-    try:
-        value = parse_json(line.decode())
-    except (UnicodeDecodeError, JsonError):
+    if (found := _LINE.fullmatch(line)) is None:
         return None
-    if not isinstance(value, JsonObject):
-        return None
-    match [given for _, given in value.pairs]:
-        case [
-            _,
-            int(sequence),
-            str(event_hash),
-            int(size_bytes),
-            int(timestamp_ms),
-            str(algorithm),
-            str(signature),
-        ]:
-            head = ChainHead(sequence, event_hash, size_bytes)
-        case _:
-            return None
     try:
-        checkpoint = Checkpoint(head, timestamp_ms, algorithm, bytes.fromhex(signature))
+        algorithm, signature = json.loads(found[5].decode()), bytes.fromhex(found[6].decode())
     except ValueError:
         return None
-    # Names, version and notation are right if encoding it again gives the same line.
-    return checkpoint if encode_checkpoint(checkpoint) == line + b"\n" else None
+    head = ChainHead(int(found[1]), found[2].decode(), int(found[3]))
+    return Checkpoint(head, int(found[4]), algorithm, signature)
 
 
 def _looks_torn(line: Line) -> bool:
