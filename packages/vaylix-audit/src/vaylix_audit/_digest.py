@@ -50,7 +50,8 @@ def write_digest(
 ) -> None:
     """Store the digest of the log at `path`. Both hashes must end at the same checkpoint."""
     signature = signer.sign(digest.message()).hex().encode()
-    replace_file(_digest_path(path), _FORMAT % (b"%d" % checkpoints_bytes, signature), file_system)
+    line = _FORMAT % (b"%d" % checkpoints_bytes, signature)
+    replace_file(_digest_path(path), [line], file_system)
 
 
 def read_digest(

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from vaylix_audit._platform import sync_to_disk
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
 
@@ -114,12 +114,19 @@ def write_whole(file: File, offset: int, data: bytes) -> None:
         written += more
 
 
-def replace_file(path: Path, data: bytes, file_system: FileSystem) -> None:
+def write_chunks(file: File, offset: int, chunks: Iterable[bytes]) -> None:
+    """Write chunks one after the other, from `offset` on."""
+    for chunk in chunks:
+        write_whole(file, offset, chunk)
+        offset += len(chunk)
+
+
+def replace_file(path: Path, chunks: Iterable[bytes], file_system: FileSystem) -> None:
     """Create or replace a file, atomically and durably."""
     staging = path.with_name(path.name + ".tmp")
     with closing(file_system.open_locked(staging)) as file:
         file.truncate(0)
-        write_whole(file, 0, data)
+        write_chunks(file, 0, chunks)
         file.sync()
     file_system.rename(staging, path)
     file_system.sync_directory(path.parent)

@@ -8,10 +8,9 @@ are the same, so a crash in between changes nothing.
 from __future__ import annotations
 
 import hashlib
-from contextlib import closing
 from typing import TYPE_CHECKING
 
-from vaylix_audit._files import read_chunks, write_whole
+from vaylix_audit._files import read_chunks, replace_file, write_chunks, write_whole
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -53,10 +52,7 @@ def repair_checkpoints(file: File, scan: CheckpointScan) -> None:
 
 
 def _write_again(file: File, start: int, end: int) -> None:
-    offset = start
-    for chunk in read_chunks(file, start, end):
-        write_whole(file, offset, chunk)
-        offset += len(chunk)
+    write_chunks(file, start, read_chunks(file, start, end))
 
 
 def _save_end(file: File, start: int, *, path: Path, file_system: FileSystem) -> Path:
@@ -68,14 +64,5 @@ def _save_end(file: File, start: int, *, path: Path, file_system: FileSystem) ->
     for chunk in read_chunks(file, start):
         digest.update(chunk)
     kept = path.with_name(f"{path.name}.torn-{start}-{digest.hexdigest()[:16]}")
-    staging = kept.with_name(kept.name + ".tmp")
-    with closing(file_system.open_locked(staging)) as copy:
-        copy.truncate(0)
-        offset = 0
-        for chunk in read_chunks(file, start):
-            write_whole(copy, offset, chunk)
-            offset += len(chunk)
-        copy.sync()
-    file_system.rename(staging, kept)
-    file_system.sync_directory(path.parent)
+    replace_file(kept, read_chunks(file, start), file_system)
     return kept

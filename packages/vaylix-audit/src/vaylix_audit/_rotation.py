@@ -53,4 +53,4 @@ def replace_checkpoints(
     """Replace the checkpoints at `path`, so that their log begins after the record `head`."""
     base = ChainHead(head.sequence, head.event_hash, 0)
     line = encode_checkpoint(sign_checkpoint(base, now_ms, signer))
-    replace_file(path, line, file_system)
+    replace_file(path, [line], file_system)
