@@ -17,15 +17,8 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from vaylix_audit._chain import ChainHead
-from vaylix_audit._checkpoints import encode_checkpoint, sign_checkpoint
-from vaylix_audit._files import replace_file
-
 if TYPE_CHECKING:
     from os import PathLike
-
-    from vaylix_audit._checkpoints import Signer
-    from vaylix_audit._files import FileSystem
 
 
 def finished_path(path: Path, sequence: int) -> Path:
@@ -45,12 +38,3 @@ def last_sequence(path: Path, finished: Path) -> int:
     name = re.escape(path.stem) + r"-(\d{12,})" + re.escape(path.suffix)
     match = re.fullmatch(name, finished.name)
     return 0 if match is None else int(match[1])
-
-
-def replace_checkpoints(
-    path: Path, head: ChainHead, *, signer: Signer, now_ms: int, file_system: FileSystem
-) -> None:
-    """Replace the checkpoints at `path`, so that their log begins after the record `head`."""
-    base = ChainHead(head.sequence, head.event_hash, 0)
-    line = encode_checkpoint(sign_checkpoint(base, now_ms, signer))
-    replace_file(path, [line], file_system)
