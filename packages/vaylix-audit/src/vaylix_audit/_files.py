@@ -132,19 +132,6 @@ def replace_file(path: Path, chunks: Iterable[bytes], file_system: FileSystem) -
     file_system.sync_directory(path.parent)
 
 
-def _exists(path: Path) -> bool:
-    """Return whether there is something at this path; OSError if that cannot be found out.
-
-    `Path.exists` returns False for some errors, and from Python 3.14 on for all. A log that cannot
-    be read for a moment must not look like one that is missing.
-    """
-    try:
-        path.stat()
-    except (FileNotFoundError, NotADirectoryError):
-        return False
-    return True
-
-
 def _open_for_owner(path: Path, flags: int) -> int:
     """Open something new; if this process is root, give it to the owner of its directory."""
     descriptor = os.open(path, flags, _FILE_MODE)
@@ -160,8 +147,14 @@ class RealFileSystem:
     """The file system of the machine."""
 
     def exists(self, path: Path) -> bool:
-        """Return whether there is something at this path."""
-        return _exists(path)
+        """Return whether there is something at this path; OSError if that cannot be found out."""
+        # `Path.exists` returns False for some errors, and from Python 3.14 on for all. A log that
+        # cannot be read for a moment must not look like one that is missing.
+        try:
+            path.stat()
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return True
 
     def open_to_read(self, path: Path) -> File:
         """Open an existing file for reading."""
@@ -178,7 +171,7 @@ class RealFileSystem:
             descriptor = os.open(path, flags, _FILE_MODE)
         file = _RealFile(descriptor)
         try:
-            file.lock()
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             file.close()
             raise
@@ -186,7 +179,7 @@ class RealFileSystem:
 
     def make_directory(self, path: Path) -> None:
         """Create a directory with its parents, unless it exists; sync their directory entries."""
-        missing = [parent for parent in (path, *path.parents) if not _exists(parent)]
+        missing = [parent for parent in (path, *path.parents) if not self.exists(parent)]
         for directory in reversed(missing):
             directory.mkdir(mode=_DIRECTORY_MODE, exist_ok=True)
             os.close(_open_for_owner(directory, os.O_DIRECTORY | os.O_NOFOLLOW))
@@ -222,9 +215,6 @@ class _RealFile:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             os.close(descriptor)
             raise OSError(errno.EINVAL, "not a regular file")
-
-    def lock(self) -> None:
-        fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def read_at(self, offset: int, size: int) -> bytes:
         return os.pread(self._descriptor, size, offset)

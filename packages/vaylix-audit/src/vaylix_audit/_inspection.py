@@ -7,7 +7,7 @@ file is *torn* if a crash has left it incomplete.
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -99,13 +99,11 @@ def verify_file(
     """
     file_system = RealFileSystem() if file_system is None else file_system
     path = Path(path)
-    with ExitStack() as stack:
-        try:
-            file = file_system.open_to_read(path)
-            stack.callback(file.close)
+    try:
+        with closing(file_system.open_to_read(path)) as file:
             return verify_chain(read_chunks(file), on_record=on_record, base=base)
-        except OSError as error:
-            raise FileSystemError(str(error), path=path) from error
+    except OSError as error:
+        raise FileSystemError(str(error), path=path) from error
 
 
 def check_log(
