@@ -12,8 +12,6 @@ from textual.worker import Worker, WorkerState
 
 from vaylix_client.contexts import reads_only
 from vaylix_protocol import without_credentials
-from vaylix_protocol.grammar import COMMANDS
-from vaylix_tui.facts.advice import advice
 from vaylix_tui.facts.cluster import ClusterFacts
 from vaylix_tui.facts.danger import LOCAL
 from vaylix_tui.facts.listings import shown_value
@@ -24,21 +22,18 @@ from vaylix_tui.nodes.fleet import Fleet
 from vaylix_tui.nodes.runner import Runner
 from vaylix_tui.operations import Operations
 from vaylix_tui.panels import Panels
-from vaylix_tui.screens.acts import MOVES
 from vaylix_tui.screens.audit import AuditScreen
 from vaylix_tui.screens.backups import BackupsScreen
 from vaylix_tui.screens.base import ConsoleScreen
 from vaylix_tui.screens.clients import ClientsScreen
 from vaylix_tui.screens.cluster import ClusterScreen
-from vaylix_tui.screens.dialogs import Choice, Confirm, LoginDialog, Reader
+from vaylix_tui.screens.dialogs import Confirm, LoginDialog, Reader
 from vaylix_tui.screens.keys import KeysScreen
 from vaylix_tui.screens.panel import Panel, PanelContext
 from vaylix_tui.screens.server import ServerScreen
 from vaylix_tui.screens.shell_commands import run_shell_command
 from vaylix_tui.screens.users import UsersScreen
-from vaylix_tui.widgets.cluster_view import node_lines
-from vaylix_tui.widgets.lines import HEAD, KEY, Lines, WithoutControls, graded, line
-from vaylix_tui.widgets.rows import Row
+from vaylix_tui.widgets.lines import Lines, WithoutControls, graded, line
 from vaylix_tui.widgets.type_ahead import TypeAheadApp
 
 if TYPE_CHECKING:
@@ -355,50 +350,3 @@ class Console(TypeAheadApp):
         self.fleet.log_in(self._access(user, password))
         self.work(self.runner.close())
         self.say(f"logging in as {user}")
-
-    # Detail and help pages
-
-    def show_node(self) -> None:
-        """Show the details of the selected node, with troubleshooting advice."""
-        node = self.selected_node
-        if node is not None:
-            first, *others = advice(self.fleet.cluster, node)
-            lines = [line((f" {first}", HEAD)), *(line(f" {each}") for each in others)]
-            self.push_screen(Reader(f"{node.name} at {node.address}", [*lines, *node_lines(node)]))
-
-    def show_help(self, screen: ConsoleScreen) -> None:
-        """Show the key bindings of a screen that this user may use."""
-        lines = [line((f"   {act.shown_key:10}", KEY), f" {act.does}") for act in screen.all_acts]
-        digits = "  ".join(f"{digit} {tab.title_text}" for digit, tab in self.tabs.items())
-        moves = " ".join(key for key in MOVES if len(key) == 1)
-        lines += [
-            line(),
-            line(("   arrows    ", KEY), f" Move; also page keys and {moves}"),
-            line(("   digits    ", KEY), f" {digits}"),
-            line(),
-            line("   Reads need no confirmation. Reversible actions ask for y."),
-            line("   Destructive actions ask for the name of the node, key, user or cluster."),
-        ]
-        self.push_screen(Reader(f"Key bindings: {screen.title_text}", lines))
-
-    def show_palette(self, screen: ConsoleScreen) -> None:
-        """Show the command palette of a screen."""
-        acts = {act.key: act for act in screen.all_acts if act.method != "palette"}
-        rows = [Row(key, (act.shown_key, act.does)) for key, act in acts.items()]
-        rows += [
-            Row(f":{spec.name}", (":", f"{spec.summary}: {spec.usage}"))
-            for spec in COMMANDS
-            if spec.alias_of is None and self.fleet.rights.allow_command(spec.name)
-        ]
-
-        def on_dismiss(key: str | None) -> None:
-            if key is None:
-                return
-            if key.startswith(":"):
-                screen.do_command()
-                screen.prompt.value = f"{key[1:]} "
-                screen.prompt.cursor_position = len(key)
-            else:
-                screen.do(acts[key])
-
-        self.push_screen(Choice(rows), on_dismiss)

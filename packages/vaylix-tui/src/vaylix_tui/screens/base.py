@@ -10,12 +10,14 @@ from textual.containers import Horizontal
 from textual.events import Paste
 from textual.screen import Screen
 
+from vaylix_protocol.grammar import COMMANDS
 from vaylix_tui.context import ConsoleContext
 from vaylix_tui.screens.acts import COMMON, MOVES, Action
+from vaylix_tui.screens.dialogs import Choice, Reader
 from vaylix_tui.screens.prompt import Prompt
 from vaylix_tui.widgets.cluster_view import clock
 from vaylix_tui.widgets.lines import DIM, KEY, Lines, Paragraphs, line
-from vaylix_tui.widgets.rows import Rows
+from vaylix_tui.widgets.rows import Row, Rows
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -58,15 +60,6 @@ class ScreenContext(ConsoleContext, Protocol):
 
     def ask_for_login(self) -> None:
         """Show the login dialog."""
-
-    def show_node(self) -> None:
-        """Show the details of the selected node, with troubleshooting advice."""
-
-    def show_help(self, screen: ConsoleScreen) -> None:
-        """Show the key bindings of a screen that this user may use."""
-
-    def show_palette(self, screen: ConsoleScreen) -> None:
-        """Show the command palette of a screen."""
 
 
 class ConsoleScreen(Screen[None]):
@@ -290,12 +283,41 @@ class ConsoleScreen(Screen[None]):
     # Actions of all screens
 
     def do_help(self) -> None:
-        """Show the key bindings."""
-        self.console.show_help(self)
+        """Show the key bindings that this user may use here."""
+        lines = [line((f"   {act.shown_key:10}", KEY), f" {act.does}") for act in self.all_acts]
+        digits = "  ".join(f"{digit} {tab.title_text}" for digit, tab in self.console.tabs.items())
+        moves = " ".join(key for key in MOVES if len(key) == 1)
+        lines += [
+            line(),
+            line(("   arrows    ", KEY), f" Move; also page keys and {moves}"),
+            line(("   digits    ", KEY), f" {digits}"),
+            line(),
+            line("   Reads need no confirmation. Reversible actions ask for y."),
+            line("   Destructive actions ask for the name of the node, key, user or cluster."),
+        ]
+        self.app.push_screen(Reader(f"Key bindings: {self.title_text}", lines))
 
     def do_palette(self) -> None:
         """Open the command palette."""
-        self.console.show_palette(self)
+        acts = {act.key: act for act in self.all_acts if act.method != "palette"}
+        rows = [Row(key, (act.shown_key, act.does)) for key, act in acts.items()]
+        rows += [
+            Row(f":{spec.name}", (":", f"{spec.summary}: {spec.usage}"))
+            for spec in COMMANDS
+            if spec.alias_of is None and self.console.fleet.rights.allow_command(spec.name)
+        ]
+
+        def on_dismiss(key: str | None) -> None:
+            if key is None:
+                return
+            if key.startswith(":"):
+                self.do_command()
+                self.prompt.value = f"{key[1:]} "
+                self.prompt.cursor_position = len(key)
+            else:
+                self.do(acts[key])
+
+        self.app.push_screen(Choice(rows), on_dismiss)
 
     def do_now(self) -> None:
         """Poll all nodes now."""
