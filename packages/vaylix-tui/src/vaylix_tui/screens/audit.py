@@ -92,17 +92,13 @@ class AuditScreen(TableScreen):
 
     def do_now(self) -> None:
         """Continue the search, also at the nodes that have refused it."""
-        self._cancel()
+        self._cancel_load()
         self._refusals = {}
         super().do_now()
 
     def on_screen_suspend(self) -> None:
         """Send nothing while another screen or a dialog is shown."""
-        self._cancel()
-
-    def _cancel(self) -> None:
-        if self._loader is not None:
-            self._loader.cancel()
+        self._cancel_load()
 
     async def load(self) -> None:
         """Continue the search; once it is complete, fetch the new records."""

@@ -36,12 +36,11 @@ class LocksScreen(TableScreen):
 
     def on_screen_suspend(self) -> None:
         """Stop the search."""
-        if self._loader is not None:
-            self._loader.cancel()
+        self._cancel_load()
 
     def do_now(self) -> None:
         """Search again."""
-        self.on_screen_suspend()
+        self._cancel_load()
         self.caption("Searching for locks")
         super().do_now()
 

@@ -83,8 +83,7 @@ class TableScreen(ConsoleScreen):
             alert.show(alert_lines(self.console.fleet.cluster, self.app.size.width))
         if self.has_parts and self._loaded_from not in {None, self._sources}:
             # It may be waiting for a node that hangs.
-            if self._loader is not None:
-                self._loader.cancel()
+            self._cancel_load()
             self.do_now()
         elif self.__is_poll_due:
             self.__start_load()
@@ -96,6 +95,10 @@ class TableScreen(ConsoleScreen):
             return False
         is_old = time.monotonic() - self.__loaded_at >= fleet.interval_seconds
         return is_old and self.is_active and bool(fleet.cluster.answering) and not fleet.paused_at
+
+    def _cancel_load(self) -> None:
+        if self._loader is not None:
+            self._loader.cancel()
 
     def __start_load(self) -> None:
         self._loader, self.__loaded_at = self.console.work(self.load()), time.monotonic()

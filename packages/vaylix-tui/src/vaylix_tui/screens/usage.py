@@ -56,8 +56,7 @@ class UsageScreen(TableScreen):
 
     def on_screen_suspend(self) -> None:
         """Interrupt the scan."""
-        if self._loader is not None:
-            self._loader.cancel()
+        self._cancel_load()
 
     def on_screen_resume(self, event: events.ScreenResume | None = None) -> None:
         """After a dialog, go on with the scan; the handler of the base class begins another."""
@@ -66,7 +65,7 @@ class UsageScreen(TableScreen):
             self._resume()
 
     def _resume(self) -> None:
-        self.on_screen_suspend()
+        self._cancel_load()
         super().do_now()
 
     def do_now(self) -> None:
