@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from os.path import commonprefix
 from typing import TYPE_CHECKING, Final
 
 from textual.widgets import Input
@@ -140,9 +141,7 @@ class Prompt(Input):
         if not found:
             return
         typed = "" if self.value[-1:].isspace() else self.value.split(" ")[-1]
-        first, last = found[0], found[-1]  # They are sorted.
-        size = next((n for n, (a, b) in enumerate(zip(first, last, strict=False)) if a != b), None)
-        common = first[:size] if size is not None else min(first, last, key=len)
+        common = commonprefix(found)  # noqa: RUF071 - these are words, not paths
         ending = " " if len(found) == 1 else ""
         self.value = self.value[: len(self.value) - len(typed)] + common + ending
         self.cursor_position = len(self.value)

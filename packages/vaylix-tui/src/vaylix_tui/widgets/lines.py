@@ -6,6 +6,7 @@ Styles name the sixteen colours of the terminal, which its user has chosen to be
 from __future__ import annotations
 
 import re
+from itertools import zip_longest
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from rich.cells import chop_cells
@@ -104,13 +105,8 @@ def padded(text: Text, width: int) -> Text:
 
 def beside(left: Sequence[Text], right: Sequence[Text], width: int) -> list[Text]:
     """Return two blocks in one; the left one gets `width` columns."""
-    count = max(len(left), len(right))
-    rows = zip(_filled(left, count), _filled(right, count), strict=True)
+    rows = zip_longest(left, right, fillvalue=Text())
     return [Text.assemble(padded(one, width), other, end="", no_wrap=True) for one, other in rows]
-
-
-def _filled(lines: Sequence[Text], count: int) -> list[Text]:
-    return [*lines, *(Text() for _ in range(count - len(lines)))]
 
 
 class Lines(Widget):
