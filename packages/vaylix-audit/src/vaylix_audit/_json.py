@@ -56,12 +56,6 @@ class JsonError(Exception):
         self.is_cut = is_cut
 
 
-class _NotWhole:
-    """Stands for a number that is not an unsigned whole number of 64 bits."""
-
-    __slots__ = ()
-
-
 class JsonObject:
     """An object with its fields in the order of the text, duplicates included."""
 
@@ -71,16 +65,15 @@ class JsonObject:
         self.pairs = pairs
 
 
-JsonValue: TypeAlias = "str | int | bool | list[JsonValue] | JsonObject | _NotWhole | None"
-
-_NOT_WHOLE: Final = _NotWhole()
+# A `float` stands for any number that is not an unsigned whole number of 64 bits.
+JsonValue: TypeAlias = "str | int | float | bool | list[JsonValue] | JsonObject | None"
 
 
 def _whole(text: str) -> JsonValue:
     if text[0] == "-" or len(text) > _DIGITS_MAX:
-        return _NOT_WHOLE
+        return float(text)
     number = int(text)
-    return number if number <= U64_MAX else _NOT_WHOLE
+    return number if number <= U64_MAX else float(text)
 
 
 def _refuse_constant(text: str) -> JsonValue:
@@ -90,7 +83,6 @@ def _refuse_constant(text: str) -> JsonValue:
 _DECODER: Final = json.JSONDecoder(
     object_pairs_hook=JsonObject,
     parse_int=_whole,
-    parse_float=lambda _: _NOT_WHOLE,
     parse_constant=_refuse_constant,
 )
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
