@@ -77,9 +77,9 @@ def test_success_forgets_the_failures() -> None:
 def test_looking_changes_nothing() -> None:
     table = LockoutTable(POLICY)
     fail(table, 4)
-    assert table.active_count(1) == 0
+    assert len(table.locks(1)) == 0
     assert fail(table, 1)
-    assert table.active_count(1) == 1
+    assert len(table.locks(1)) == 1
 
 
 def test_the_table_is_bounded_and_drops_what_was_touched_longest_ago() -> None:

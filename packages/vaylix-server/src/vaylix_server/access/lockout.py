@@ -106,10 +106,6 @@ class LockoutTable:
         own = [key for key in self._records if key[0] == username]
         return sum(self._is_active(self._records.pop(key), now_ms) for key in own)
 
-    def active_count(self, now_ms: int) -> int:
-        """Return how many records are locked at `now_ms`."""
-        return sum(self._is_active(record, now_ms) for record in self._records.values())
-
     def _count(
         self,
         key: tuple[str, str],
