@@ -134,7 +134,7 @@ async def test_liveness_fails_once_a_disk_that_was_full_has_space_again(tmp_path
 
     monkeypatch.setattr("vaylix_server.snapshots.disk_watch.INTERVAL_SECONDS", 0)
     async with serve_in_memory(tmp_path, HTTP) as server, asyncio.timeout(60):
-        disk = server.server.services.diagnostics._storage.disk
+        disk = server.server.services.diagnostics.storage.disk
         monkeypatch.setattr(type(disk), "space", disk_space)
         server.server.services.write_path.failed(log_failure(errno.ENOSPC))
         assert await status_after_a_poll() == 200
