@@ -8,8 +8,6 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from vaylix_node.internal.members.state import STATE_NAME, read_state
-from vaylix_node.internal.system.clock import TimeKeeper
-from vaylix_node.internal.system.system_time import boot_ms, wall_ms
 from vaylix_server.app.backend_filling import ends_with_placeholder
 from vaylix_server.app.backend_marker import (
     adopt_backend,
@@ -37,10 +35,12 @@ from vaylix_storage import RealVfs
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from contextlib import AsyncExitStack, ExitStack
     from pathlib import Path
 
     from vaylix_node.internal.members.state import ClusterState, NewNode
+    from vaylix_node.internal.system.clock import TimeKeeper
     from vaylix_server.audit.administrator import PasswordOutcome
     from vaylix_server.interfaces import (
         BackupStore,
@@ -123,11 +123,12 @@ class DirectoryRecovery:
         return open_store(self.data_engine, self.settings, self.engine_key_source, log)
 
     def run(
-        self, opened: AsyncExitStack, locks: ExitStack
+        self, opened: AsyncExitStack, locks: ExitStack, start_clock: Callable[[int], TimeKeeper]
     ) -> RecoveredStandalone | RecoveredMember:
         """Open the storage, and rebuild the state from its snapshot and log.
 
         `opened` gets a callback that closes the storage, and `locks` the lock of the directory.
+        `start_clock` makes the clock of a standalone server from the time of its last entry in ms.
         """
         settings, started = self.settings, time.perf_counter()
         refuse_unfinished_restore(settings.data_dir, self.backend)
@@ -177,9 +178,7 @@ class DirectoryRecovery:
             current = storage.snapshots.current
             snapshot_index = 0 if current is None else current.index
             self.metrics.entries_replayed = machine.last_applied - snapshot_index
-            clock = TimeKeeper(
-                wall_ms=wall_ms, elapsed_ms=boot_ms, start_ms=machine.last_timestamp_ms
-            )
+            clock = start_clock(machine.last_timestamp_ms)
             password_outcome = bootstrap(settings, storage, machine, clock)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
