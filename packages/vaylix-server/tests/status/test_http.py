@@ -242,7 +242,7 @@ async def test_the_ages_of_snapshot_and_backup_outlast_a_restart(tmp_path, monke
         client = await server.login()
         await client.ask_all([vtp.Set(b"k", b"v"), vtp.Save(), vtp.BackupTo("nightly/a.json")])
         in_an_hour = wall_ms() + 3_600_000
-        monkeypatch.setattr(info, "wall_ms", lambda: in_an_hour)
+        monkeypatch.setattr("vaylix_server.status.http.wall_ms", lambda: in_an_hour)
         before = await scrape(server)
     assert all(3600 <= before[name] < 4000 for name in ages)
     async with serve_in_memory(tmp_path, HTTP) as server:
