@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from vaylix_audit._platform import sync_to_disk
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
 
@@ -114,28 +114,22 @@ def write_whole(file: File, offset: int, data: bytes) -> None:
         written += more
 
 
-def replace_file(path: Path, data: bytes, file_system: FileSystem) -> None:
+def write_chunks(file: File, offset: int, chunks: Iterable[bytes]) -> None:
+    """Write chunks one after the other, from `offset` on."""
+    for chunk in chunks:
+        write_whole(file, offset, chunk)
+        offset += len(chunk)
+
+
+def replace_file(path: Path, chunks: Iterable[bytes], file_system: FileSystem) -> None:
     """Create or replace a file, atomically and durably."""
     staging = path.with_name(path.name + ".tmp")
     with closing(file_system.open_locked(staging)) as file:
         file.truncate(0)
-        write_whole(file, 0, data)
+        write_chunks(file, 0, chunks)
         file.sync()
     file_system.rename(staging, path)
     file_system.sync_directory(path.parent)
-
-
-def _exists(path: Path) -> bool:
-    """Return whether there is something at this path; OSError if that cannot be found out.
-
-    `Path.exists` returns False for some errors, and from Python 3.14 on for all. A log that cannot
-    be read for a moment must not look like one that is missing.
-    """
-    try:
-        path.stat()
-    except (FileNotFoundError, NotADirectoryError):
-        return False
-    return True
 
 
 def _open_for_owner(path: Path, flags: int) -> int:
@@ -153,8 +147,14 @@ class RealFileSystem:
     """The file system of the machine."""
 
     def exists(self, path: Path) -> bool:
-        """Return whether there is something at this path."""
-        return _exists(path)
+        """Return whether there is something at this path; OSError if that cannot be found out."""
+        # `Path.exists` returns False for some errors, and from Python 3.14 on for all. A log that
+        # cannot be read for a moment must not look like one that is missing.
+        try:
+            path.stat()
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        return True
 
     def open_to_read(self, path: Path) -> File:
         """Open an existing file for reading."""
@@ -171,7 +171,7 @@ class RealFileSystem:
             descriptor = os.open(path, flags, _FILE_MODE)
         file = _RealFile(descriptor)
         try:
-            file.lock()
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             file.close()
             raise
@@ -179,7 +179,7 @@ class RealFileSystem:
 
     def make_directory(self, path: Path) -> None:
         """Create a directory with its parents, unless it exists; sync their directory entries."""
-        missing = [parent for parent in (path, *path.parents) if not _exists(parent)]
+        missing = [parent for parent in (path, *path.parents) if not self.exists(parent)]
         for directory in reversed(missing):
             directory.mkdir(mode=_DIRECTORY_MODE, exist_ok=True)
             os.close(_open_for_owner(directory, os.O_DIRECTORY | os.O_NOFOLLOW))
@@ -215,9 +215,6 @@ class _RealFile:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             os.close(descriptor)
             raise OSError(errno.EINVAL, "not a regular file")
-
-    def lock(self) -> None:
-        fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def read_at(self, offset: int, size: int) -> bytes:
         return os.pread(self._descriptor, size, offset)

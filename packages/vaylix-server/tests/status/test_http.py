@@ -134,7 +134,7 @@ async def test_liveness_fails_once_a_disk_that_was_full_has_space_again(tmp_path
 
     monkeypatch.setattr("vaylix_server.snapshots.disk_watch.INTERVAL_SECONDS", 0)
     async with serve_in_memory(tmp_path, HTTP) as server, asyncio.timeout(60):
-        disk = server.server.services.diagnostics._storage.disk
+        disk = server.server.services.diagnostics.storage.disk
         monkeypatch.setattr(type(disk), "space", disk_space)
         server.server.services.write_path.failed(log_failure(errno.ENOSPC))
         assert await status_after_a_poll() == 200
@@ -242,7 +242,7 @@ async def test_the_ages_of_snapshot_and_backup_outlast_a_restart(tmp_path, monke
         client = await server.login()
         await client.ask_all([vtp.Set(b"k", b"v"), vtp.Save(), vtp.BackupTo("nightly/a.json")])
         in_an_hour = wall_ms() + 3_600_000
-        monkeypatch.setattr(info, "wall_ms", lambda: in_an_hour)
+        monkeypatch.setattr("vaylix_server.status.http.wall_ms", lambda: in_an_hour)
         before = await scrape(server)
     assert all(3600 <= before[name] < 4000 for name in ages)
     async with serve_in_memory(tmp_path, HTTP) as server:
