@@ -81,7 +81,7 @@ def held(monkeypatch):
     """What the process seems to hold, in a container whose limit gives it 10 MiB."""
     held = [0]
     monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: held[0])
-    monkeypatch.setattr("vaylix_server.app.composition.container_limit", lambda: 10 * MIB)
+    monkeypatch.setattr("vaylix_server.app.live_settings.container_limit", lambda: 10 * MIB)
     return held
 
 
@@ -251,7 +251,7 @@ def resize(tmp_path, monkeypatch):
         was_read.clear()
         await asyncio.wait_for(was_read.wait(), 60)
 
-    monkeypatch.setattr("vaylix_server.app.composition.container_limit", read_limit)
+    monkeypatch.setattr("vaylix_server.app.live_settings.container_limit", read_limit)
     monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 500 * MIB)
     monkeypatch.setattr("vaylix_server.app.housekeeping.CONTAINER_POLL_SECONDS", 0)
     return resize
