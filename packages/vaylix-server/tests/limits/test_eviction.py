@@ -10,7 +10,7 @@ from support.http_port import serve_http
 from support.local_cluster import until
 from support.resp import serve_resp
 from vaylix_protocol.refusals import is_memory_quota
-from vaylix_server.app import composition, eviction
+from vaylix_server.app import eviction, live_settings
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings import Settings
 from vaylix_server.state.evictions import encode_evictions, eviction_of
@@ -148,7 +148,7 @@ def test_the_template_encodes_keys_and_revisions_of_every_width():
 
 
 async def test_a_writer_that_outruns_eviction_is_refused(tmp_path, monkeypatch, held_runs):
-    monkeypatch.setattr(composition, "budget_bytes", lambda _limit: 2**21)
+    monkeypatch.setattr(live_settings, "budget_bytes", lambda _limit: 2**21)
     async with serve(tmp_path, f"c/*={SIZE}:evict", max_keys_per_batch=2000) as (_, client):
         for first in range(0, 2000, 500):
             assert await client.ask(vtp.MSet(pages(2000).pairs[first : first + 500])) == vtp.Ok()
