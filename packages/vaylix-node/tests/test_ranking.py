@@ -17,8 +17,8 @@ from vaylix_replication import (
 
 TERM, END, SILENT = 7, 100, 15
 IN_MAINTENANCE = {"is_unready": True, "is_in_maintenance": True}
-VOLUNTARY = set(Cause) - {Cause.LEAVING}
-WHILE_SERVING = {Cause.SLOW_DISK, Cause.PRIORITY}
+VOLUNTARY = [cause for cause in Cause if cause is not Cause.LEAVING]
+WHILE_SERVING = (Cause.SLOW_DISK, Cause.PRIORITY)
 
 
 def rank(cause, voters="abc", *, replicas="", silent="", matches=(), among=None, **said):
@@ -102,7 +102,7 @@ def test_a_leader_that_serves_strands_no_read_replica_unless_that_is_down(cause)
     assert rank(cause, replicas="r", silent="r", r={"unreached": ("b",)}) == "bc"
 
 
-@pytest.mark.parametrize("cause", VOLUNTARY - {Cause.LOST_ENTRIES})
+@pytest.mark.parametrize("cause", [cause for cause in VOLUNTARY if cause is not Cause.LOST_ENTRIES])
 def test_a_leader_stays_if_the_others_are_in_maintenance(cause):
     assert rank(cause, b=IN_MAINTENANCE, c=IN_MAINTENANCE) == ""
 
