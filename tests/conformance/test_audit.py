@@ -161,9 +161,7 @@ def test_every_command_is_recorded_on_demand_in_a_chain_of_hashes(start, tmp_pat
         {"result": "error", "username": name},
         {"latency_ms": str(events[2]["latency_ms"]), "opcode": "AUTH", "threshold_ms": "1"},
     ]
-    assert [(e["opcode"], e["error_code"]) for e in slow if e["error_code"]] == [
-        ("AUTH", "SRV-008")
-    ]
+    assert {event["error_code"] for event in slow} == {None}
     assert sum(event["opcode"] != "METRICS" for event in slow) == slow_count
     for event in events:
         assert event["connection_id"] == 1

@@ -380,6 +380,7 @@ async def test_no_record_of_a_failure_is_shown_as_ok(tmp_path):
         node.server.services.audit.runtime("node_fenced", {})
         await written(node)
         results = {(row[2], row[3]) for row in await table(node)}
-        assert ("slow AUTH", f"error {refusal.code}") in results
+        assert ("AUTH", f"error {refusal.code}") in results
+        assert {result for event, result in results if event == "slow AUTH"} == {"-"}
         assert {("slow DROP_USER", "-"), ("node_fenced", "-")} <= results
         assert ("slow AUTH", "ok") not in results

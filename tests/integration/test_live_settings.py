@@ -178,8 +178,10 @@ async def test_requests_are_logged_in_the_new_format(tmp_path):
 
 async def test_the_slow_threshold_reaches_all_ports(tmp_path):
     async with serve(tmp_path, slow_command_threshold_ms=0) as site:
-        # No file can give a fraction. Each write takes longer.
-        await site.reload(slow_command_threshold_ms=0.000_001)
+        await site.reload(slow_command_threshold_ms=1)
+        assert site.services.slow_log.threshold_seconds == 0.001
+        # Everything takes longer than this.
+        site.services.slow_log.threshold_seconds = 1e-12
         await site.write("key")
         slow = b" ".join(text for _, text in (await site.own.ask(vtp.ShowSlow())).pairs)
         assert all(port in slow for port in (b"port=vtp2", b"port=resp", b"port=consul"))

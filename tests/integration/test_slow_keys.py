@@ -1,7 +1,5 @@
 """The key of a slow command: each path of a request finds it, and only its readers see it."""
 
-import time
-
 import pytest
 
 import vaylix_protocol as vtp
@@ -9,12 +7,10 @@ from support.http_port import serve_http
 from support.local_cluster import LocalCluster
 from support.resp import serve_resp
 from vaylix_client.reports import NodeReply, slow_report
-from vaylix_server.connections import latency
 from vaylix_server.ports.server_status import LiveStatus
 from vaylix_server.settings import Settings
+from vaylix_server.status.slow_log import SlowLog
 from vaylix_server.testing import MemoryEngine, serve_in_memory
-
-pytestmark = pytest.mark.skipif(vtp.IS_COMPILED, reason="compiled code keeps its clock")
 
 PASSWORD = "a-long-password-123"
 SET_AND_GET = [vtp.Set(b"a", b"value"), vtp.Get(b"b")]
@@ -22,7 +18,7 @@ SET_AND_GET = [vtp.Set(b"a", b"value"), vtp.Get(b"b")]
 
 @pytest.fixture(autouse=True)
 def _all_commands_are_slow(monkeypatch):
-    monkeypatch.setattr(latency, "_monotonic", lambda: time.monotonic() + 1)
+    monkeypatch.setattr("vaylix_server.app.composition.SlowLog", lambda _: SlowLog(1e-12))
 
 
 async def listed(client):

@@ -32,7 +32,7 @@ async def test_a_stop_summarizes_the_records_beyond_the_bound(
     async with serve_in_memory(tmp_path, settings) as server:
         services, clients = server.server.services, [await server.login() for _ in "12"]
         # Everything takes longer than this.
-        vars(services.settings)["slow_command_threshold_ms"] = 1e-9
+        services.slow_log.threshold_seconds = 1e-12
         for number in range(total - 1):
             await clients[number % 2].ask(vtp.Get(b"k"))
         await clients[0].ask(vtp.Ping())

@@ -107,7 +107,7 @@ async def test_each_slow_command_is_counted_once_however_it_is_served(tmp_path: 
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         # Everything takes longer than this.
-        vars(server.server.settings)["slow_command_threshold_ms"] = 1e-9
+        server.server.services.slow_log.threshold_seconds = 1e-12
         metrics = server.server.services.metrics
         reads: list[vtp.Command] = [vtp.Get(b"k%d" % number) for number in range(65)]
         write, ping = vtp.Set(b"k", b"v"), vtp.Ping()

@@ -32,6 +32,7 @@ def follow_settings(services: Services, registry: SessionRegistry) -> None:
     )
     services.audited_keys = audited_keys_of(settings)
     services.protocol_settings = protocol_settings_of(settings, is_member=cluster is not None)
+    services.slow_log.threshold_seconds = settings.slow_command_threshold_ms / 1000
     services.backups.retention.count = settings.backup_retain
     services.authenticator.set_policy(lockout_policy_of(settings))
     if cluster is not None:

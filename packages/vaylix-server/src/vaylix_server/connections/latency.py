@@ -31,7 +31,7 @@ class Latency:
         services = caller.services
         self._caller = caller
         self._metrics = services.metrics
-        self._settings = services.settings
+        self._slow_log = services.slow_log
         self._audit = audit
         # The type or the name of the last request that may have been answered at once.
         self.kind: type[object] | str | None = None
@@ -39,10 +39,6 @@ class Latency:
         self.subject: object = None
         # How many requests were submitted or started, and so are measured when they end.
         self.deferred_count = 0
-
-    @property
-    def _slow_seconds(self) -> float:
-        return self._settings.slow_command_threshold_ms / 1000
 
     def answered_count(self) -> int:
         """Return a number that grows by each request that is answered at once."""
@@ -53,7 +49,7 @@ class Latency:
     ) -> None:
         """Record requests that were answered together, under one type or name."""
         histograms = self._metrics.histograms
-        if kind is None or (histograms is None and not self._slow_seconds):
+        if kind is None or (histograms is None and not self._slow_log.threshold_seconds):
             return
         seconds = _monotonic() - started
         if histograms is not None:
@@ -61,13 +57,13 @@ class Latency:
                 histograms.of_command(kind).observe(seconds, count)
             else:
                 histograms.note_requests(kind, seconds, count)
-        if 0 < self._slow_seconds <= seconds:
+        if 0 < self._slow_log.threshold_seconds <= seconds:
             self._note_slow(kind, seconds, count, subject)
 
     def note_settled(self, run: Run) -> None:
         """Record the commands of a run."""
         histograms = self._metrics.histograms
-        if histograms is None and not self._slow_seconds:
+        if histograms is None and not self._slow_log.threshold_seconds:
             return
         if run.cursor is not None and run.cursor.name is not None:
             self.note_all(run.cursor.name, run.started, run.count, run)
@@ -76,7 +72,7 @@ class Latency:
         if histograms is not None:
             for kind, count in run.kinds().items():
                 histograms.note_requests(kind, seconds, count)
-        if 0 < self._slow_seconds <= seconds:
+        if 0 < self._slow_log.threshold_seconds <= seconds:
             self._note_slow(run.last_kind, seconds, sum(run.kinds().values()), run)
 
     def note_named(self, started: float, names: list[str], subject: object) -> None:
@@ -89,14 +85,14 @@ class Latency:
                 counts[name] = counts.get(name, 0) + 1
             for name, count in counts.items():
                 histograms.of_command(name).observe(seconds, count)
-        if 0 < self._slow_seconds <= seconds:
+        if 0 < self._slow_log.threshold_seconds <= seconds:
             self._note_slow(names[-1], seconds, len(names), subject)
 
     def _note_slow(self, kind: type | str, seconds: float, count: int, subject: object) -> None:
         self._metrics.slow_commands += count
         caller, name = self._caller, kind if isinstance(kind, str) else name_of(kind)
         user, port, key = caller.login.username or "", caller.port_name, first_key(subject)
-        caller.services.slow_log.add(
+        self._slow_log.add(
             SlowCommand(user, caller.peer, port, caller.name, wall_ms(), seconds, name, count, key)
         )
         if self._audit is not None:

@@ -40,7 +40,9 @@ class SlowCommand(NamedTuple):
 class SlowLog:
     """Numbers the commands from 0. `recent` has the newest first."""
 
-    def __init__(self) -> None:
+    def __init__(self, threshold_seconds: float) -> None:
+        # 0 turns the log off.
+        self.threshold_seconds = threshold_seconds
         self.recent: deque[tuple[int, SlowCommand]] = deque(maxlen=SLOW_COMMANDS_MAX)
 
     def add(self, command: SlowCommand) -> None:
