@@ -82,7 +82,7 @@ async def test_a_caller_stops_a_single_node_only_with_a_fresh_proof_of_the_crede
         await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [b"another guess"], hello))
         await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [key], hello))
         await assert_serves(node)
-        assert cluster_of(node)._lockout.unlock(PEER_NAME) == 1
+        assert cluster_of(node).lockout.unlock(PEER_NAME) == 1
         await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [key], hello))
         assert (await node.health())["reason"].startswith("second_cluster: ")
 
