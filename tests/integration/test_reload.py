@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import threading
+from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
@@ -17,6 +18,7 @@ from vaylix_client.blocking import connect
 from vaylix_client.errors import ServerError
 from vaylix_client.shell import main
 from vaylix_server import SettingsError
+from vaylix_server.access.passwords import verify_password
 from vaylix_server.testing import ServerProcess, serve_in_memory
 from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import open_console
@@ -209,29 +211,56 @@ async def test_a_password_that_a_paused_node_withdraws_does_not_undo_a_change(
         await leader.connect()
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(
-    tmp_path, monkeypatch, restarts
-):
-    monkeypatch.setattr("vaylix_server.app.new_password._WAIT_SECONDS", 0)
+async def withdraw_without_a_majority(cluster, monkeypatch):
+    leader, *others = nodes = await cluster.roles()
+    file = Configured(leader.server)
+    for node in others:
+        await node.stop()
+    with monkeypatch.context() as patch:
+        patch.setattr("vaylix_server.app.new_password._WAIT_SECONDS", 0)
+        assert "waits for a leader" in (await file.reload(password="Withdrawn-1"))["warning"]
+        await file.reload()
+    return nodes
+
+
+async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(tmp_path, monkeypatch):
     async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
-        leader, *others = await cluster.roles()
-        file = Configured(leader.server)
+        leader, other, _ = await withdraw_without_a_majority(cluster, monkeypatch)
+        await other.start(logs_in=False)
+        services = leader.server.services
+
+        async def is_corrected():
+            # The withdrawn one is logged first, unless the leader had lost its term by then.
+            return services.diagnostics.is_ready and await is_valid(leader, SECRET)
+
+        await until(is_corrected)
+        await leader.connect()
+
+
+@pytest.mark.parametrize("withdraws", [False, True])
+async def test_a_node_that_stops_after_a_reload_undoes_no_later_change(
+    tmp_path, monkeypatch, withdraws
+):
+    async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
+        if withdraws:
+            stopped, *others = await withdraw_without_a_majority(cluster, monkeypatch)
+        else:
+            *others, stopped = await cluster.roles()
+            assert await Configured(stopped.server).reload(password=NEW) == {"applied": "password"}
+        await stopped.stop()
         for node in others:
             await node.stop()
-        assert "waits for a leader" in (await file.reload(password=NEW))["warning"]
-        assert await file.reload() == {"applied": "password"}
-        if restarts:
-            await leader.stop()
-            await leader.start(logs_in=False)
-        await others[0].start(logs_in=False)
-        administrator = leader.server.services.cluster._administrator
+        for node in others:
+            node.settings = replace(node.settings, password="Third-Secret-333")
+            await node.start(logs_in=False)
+        await until(lambda: is_valid(others[0], "Third-Secret-333"))
+        await stopped.start(logs_in=False)
+        await stopped.wait_for_line("keeps the password that was set earlier")
+        assert await is_valid(stopped, "Third-Secret-333")
 
-        async def is_reconciled():
-            return administrator._has_reported
 
-        await until(is_reconciled)
-        await leader.connect()
+async def is_valid(node, password):
+    return verify_password(password, node.server.services.authenticator.hash_of("vaylix"))
 
 
 async def test_the_console_reloads_all_nodes_and_shows_a_pending_restart(tmp_path):

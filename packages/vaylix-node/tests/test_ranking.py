@@ -60,7 +60,7 @@ def test_the_priority_decides_among_healthy_voters(cause):
     [
         IN_MAINTENANCE,
         {"is_unready": True},
-        {"lacks_memory": True},
+        {"memory_shortage": 1},
         {"has_slow_disk": True},
         {"delays_votes": True},
         {"stall": "no answer"},
@@ -109,9 +109,10 @@ def test_a_leader_stays_if_the_others_are_in_maintenance(cause):
 
 @pytest.mark.parametrize("cause", WHILE_SERVING)
 def test_a_leader_that_serves_passes_over_a_voter_that_is_shorter_of_memory(cause):
-    low = {"lacks_memory": True}
+    low, full = {"memory_shortage": 1}, {"memory_shortage": 2}
     assert rank(cause, b=low, c=low) == ""
     assert rank(cause, a=low | {"priority": 0}, b=low, c=low) == "bc"
+    assert rank(cause, a=low | {"priority": 0}, b=full | {"priority": 9}) == "c"
 
 
 def test_a_slow_disk_is_better_than_a_hung_one_but_not_than_a_slow_one():

@@ -241,7 +241,8 @@ class TestServers:
             leader, best, _ = await cluster.roles()
             file = Configured(best.server)
             await file.reload(leader_priority=2, max_memory_bytes=1)
-            await shows(leader, f"member.{best.name}.priority", "2")
+            why = f"the lead does not move to {best.name}, which is low on memory"
+            await shows(leader, "warning", why)
             assert await makes_no_transfer(leader)
             await file.reload(leader_priority=2)
             await leads(best)
@@ -262,7 +263,7 @@ class TestServers:
             await shows(leader, "member.r.state", "ok")
             await until(is_known)
             await Configured(best.server).reload(leader_priority=2)
-            why = f"the lead does not move to {best.name}, which the read replica r does not reach"
+            why = f"the lead does not move to {best.name}, which r does not reach"
             await shows(leader, "warning", why)
             heal()
             await leads(best)

@@ -21,12 +21,12 @@ _POLL_SECONDS: Final = 0.05
 
 async def adopt_password(services: Services) -> str | None:
     """Have the configured password logged; return a warning unless it soon logs in."""
-    user, password = services.settings.user, services.settings.password
+    user, password, cluster = services.settings.user, services.settings.password, services.cluster
     services.authenticator.mask.hide([password])
     phc = services.authenticator.hash_of(user)
     is_valid = await asyncio.to_thread(verify_password, password, phc)
-    if services.cluster is not None:
-        services.cluster.follow_password()
+    if cluster is not None:
+        cluster.follow_password()
     else:
         # Also a password that follows an ALTER USER is logged, so that a start knows it as the
         # configured one. The same hash keeps the logins. Shared users follow this log.
@@ -39,13 +39,15 @@ async def adopt_password(services: Services) -> str | None:
         if services.engine is not None:
             services.engine.tend_soon()
     deadline = services.loop.time() + _WAIT_SECONDS
-    while not is_valid and services.loop.time() < deadline:
-        await asyncio.sleep(_POLL_SECONDS)
+    while True:
         if phc != (phc := services.authenticator.hash_of(user)):
             is_valid = await asyncio.to_thread(verify_password, password, phc)
-    if is_valid:
-        return None
-    return (
-        "the configured password does not log in: either the change waits for a leader or the "
-        "database, or an ALTER USER has replaced it"
-    )
+        # Until a member remembers the change, its next start would repeat it over a later one.
+        if (cluster is None or cluster.reconcile_password()) and is_valid:
+            return None
+        if services.loop.time() >= deadline:
+            return (
+                "the configured password is not confirmed: either the change waits for a leader or "
+                "the database, or an ALTER USER has replaced it"
+            )
+        await asyncio.sleep(_POLL_SECONDS)

@@ -35,8 +35,8 @@ class Report(msgspec.Struct, frozen=True):
     is_diverged: bool = False
     is_unready: bool = False
     is_in_maintenance: bool = False
-    # As the leader, it would soon refuse all writes that add data.
-    lacks_memory: bool = False
+    # 1 near its memory limit, and 2 if it would refuse all writes that add data as the leader.
+    memory_shortage: int = 0
     has_slow_disk: bool = False
     delays_votes: bool = False
     # Why its writes keep timing out.
@@ -59,8 +59,8 @@ class _Merits(NamedTuple):
     takes_writes: bool
     # Minus the number of the nodes that the leader reaches, and this voter does not.
     reach: int
-    # It is no shorter of memory than the leader.
-    has_memory: bool
+    # Minus its `memory_shortage`.
+    memory: int
     has_quick_disk: bool
     # Its own writes succeed. If not, the fault may be that of the leader.
     gets_through: bool
@@ -112,7 +112,7 @@ def rank_successors(
             is_ready=name in heard and peer.match > 0 and not own.is_unready,
             takes_writes=not own.is_in_maintenance,
             reach=-len(cut),
-            has_memory=said[leader].lacks_memory or not own.lacks_memory,
+            memory=-own.memory_shortage,
             has_quick_disk=not (own.has_slow_disk or own.delays_votes),
             gets_through=own.stall is None and own.losing_term != status.term,
             keeps_up=peer.match >= recent_commit,
@@ -124,7 +124,8 @@ def rank_successors(
     def improves(peer: PeerStatus) -> bool:
         has = judge(peer)
         can_serve = has.can_win and has.is_ready
-        is_sound = can_serve and has.reach == 0 and has.has_memory and has.has_quick_disk
+        has_memory = has.memory >= -said[leader].memory_shortage
+        is_sound = can_serve and has.reach == 0 and has_memory and has.has_quick_disk
         return {
             Cause.LEAVING: True,
             # Even a voter in maintenance: its election removes the entries that block all writes.
