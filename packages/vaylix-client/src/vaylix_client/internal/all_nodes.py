@@ -31,6 +31,11 @@ class Combined(NamedTuple):
     warning: str
 
 
+def reply_seconds(command: Command | None) -> float:
+    """Return how long to wait for one of several nodes. A reload may count millions of keys."""
+    return 60.0 if isinstance(command, ReloadSettings) else 5.0
+
+
 def node_call(command: Command) -> Call[dict[str, str]]:
     """Return the call whose result is the `entries` of a node for `combine`."""
     return call_of(command, _fields)

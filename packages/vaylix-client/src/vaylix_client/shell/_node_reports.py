@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from vaylix_client import reports
 from vaylix_client.blocking import Client
 from vaylix_client.errors import ClientError, ServerError
+from vaylix_client.internal.all_nodes import reply_seconds
 from vaylix_client.internal.audit_search import shown_time
 from vaylix_client.shell._reports import aligned, member_addresses, paragraphs
 from vaylix_client.url import split_address
@@ -24,8 +25,8 @@ if TYPE_CHECKING:
     _Merge = Callable[[Sequence[reports.NodeReply]], reports.Report[Any]]
 
 
-# For each step at another node, so that one that hangs does not hold up the report.
-_TIMEOUT_SECONDS: Final = 5.0
+# So that a node that hangs does not hold up the report.
+_CONNECT_SECONDS: Final = 5.0
 _NAME_WIDTH_MAX: Final = 32
 # The titles of the fields that a table shows; JSON has all fields.
 _COLUMNS: Final = {
@@ -135,8 +136,10 @@ def _ask(first: Settings, call: Call[dict[str, str]] | None, name: str, address:
     health: dict[str, str] = {}
     try:
         host, port = split_address(address)
-        node = replace(first, host=host, port=port, connect_timeout_seconds=_TIMEOUT_SECONDS)
-        node = replace(node, call_timeout_seconds=_TIMEOUT_SECONDS)
+        node = replace(first, host=host, port=port, connect_timeout_seconds=_CONNECT_SECONDS)
+        node = replace(
+            node, call_timeout_seconds=reply_seconds(None if call is None else call.command)
+        )
         with Client(node) as client:
             health = client.health()
             name = health.get("node_id", name)

@@ -41,8 +41,6 @@ T = TypeVar("T")
 _Lane = tuple[str, bool]
 
 _IDLE_SECONDS: Final = 60.0
-# For a node that hangs while a command goes to all nodes.
-_NODE_SECONDS: Final = 5.0
 
 
 def expecting(command: Command, kind: type[T]) -> Call[T]:
@@ -120,16 +118,16 @@ class Runner:
 
     async def run_at_all(self, cluster: ClusterFacts, command: Command) -> CheckedReply:
         """Run one of `all_nodes.COMMANDS` at each node, and name those that fail."""
-        call = all_nodes.node_call(command)
+        call, seconds = all_nodes.node_call(command), all_nodes.reply_seconds(command)
 
         async def ask(node: NodeFacts) -> NodeReply:
             try:
-                async with asyncio.timeout(_NODE_SECONDS):
+                async with asyncio.timeout(seconds):
                     return NodeReply(node.name, {}, await self.ask(node.address, call))
             except ClientError as error:
                 return NodeReply(node.name, {}, {}, f"{error.message} ({error.code})")
             except TimeoutError:
-                return NodeReply(node.name, {}, {}, f"no reply within {_NODE_SECONDS:g} s")
+                return NodeReply(node.name, {}, {}, f"no reply within {seconds:g} s")
 
         replies = await asyncio.gather(*map(ask, cluster.nodes))
         reply, remark, warning = all_nodes.combine(command, [*replies, *unnamed_servers(cluster)])
