@@ -242,10 +242,12 @@ def test_a_certificate_needs_tls_and_its_key(authority, tmp_path, word, remedy):
 
 
 def send_sighup(server):
-    """Send SIGHUP, and return the log line with its result."""
+    """Send SIGHUP, and return the log line about the certificate."""
     seen = len(server.lines)
     server.signal(signal.SIGHUP)
-    return eventually(lambda: [one for one in server.lines[seen:] if "[server.reload]" in one])[0]
+    # A reload ends with the settings, and the next signal would wait for that.
+    eventually(lambda: [one for one in server.lines[seen:] if "[server.reload] settings" in one])
+    return next(one for one in server.lines[seen:] if "[server.reload] certificate" in one)
 
 
 def reloads(data):

@@ -37,6 +37,8 @@ def test_every_node_has_valid_settings_and_is_in_its_peer_list():
     nodes = list(variables_of_each_node())
     assert len(nodes) == 6
     for variables in nodes:
+        # test_kubernetes.py reads that file.
+        variables.pop("VAYLIX_CONFIG", None)
         assert variables.keys() <= known
         for name in ("VAYLIX_PASSWORD", "VAYLIX_REPLICATION_PASSWORD"):
             if path := variables.pop(f"{name}_FILE", None):

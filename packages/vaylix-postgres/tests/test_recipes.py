@@ -6,7 +6,8 @@ from integration.test_recipes import on_any_server
 from vaylix_server.testing import ServerProcess
 
 pytestmark = pytest.mark.long
-globals().update(on_any_server())
+# A data engine serves no FOLLOW, which the mirror needs.
+globals().update({name: each for name, each in on_any_server().items() if "mirror" not in name})
 
 
 @pytest.fixture(scope="module")
