@@ -221,9 +221,11 @@ async def leaves_the_balancer(site, node):
     began = unix_time()
 
     async def fails_probe():
-        status, _ = await probe(node.host, "/trafficz")
+        status, body = await probe(node.host, "/trafficz")
         rule = "a follower that cannot dial its leader fails /trafficz in time"
-        expect(status == HTTPStatus.SERVICE_UNAVAILABLE, rule, node)
+        # Its lag also makes it unready, but only after the ack timeout, which may be long.
+        is_for_lag = "not ready" in str(body)
+        expect(status == HTTPStatus.SERVICE_UNAVAILABLE and not is_for_lag, rule, node)
 
     await eventually(fails_probe, seconds=Limits().traffic)
     journal.note("progress", f"{node} fails /trafficz after {unix_time() - began:.1f} s")
