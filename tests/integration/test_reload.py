@@ -223,9 +223,15 @@ async def withdraw_without_a_majority(cluster, monkeypatch):
     return nodes
 
 
-async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(tmp_path, monkeypatch):
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(
+    tmp_path, monkeypatch, restarts
+):
     async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
         leader, other, _ = await withdraw_without_a_majority(cluster, monkeypatch)
+        if restarts:
+            await leader.stop()
+            await leader.start(logs_in=False)
         await other.start(logs_in=False)
         services = leader.server.services
 

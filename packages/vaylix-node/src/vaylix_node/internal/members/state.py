@@ -116,6 +116,8 @@ class ClusterState(
     initial_members: tuple[StoredMember, ...] | None = None
     awaited: tuple[str, ...] = ()
     administrator: tuple[str, str] | None = None
+    # The SHA-256 of the last password hashes that this server has asked to have logged.
+    requested_hashes: tuple[str, ...] = ()
     began_empty: bool = False
     former_members: tuple[FormerMember, ...] = ()
     # Until this node has caught up with its cluster for the first time.
