@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from vaylix_protocol import Capabilities, Compression, ConnectionSettings
 from vaylix_server.access import KeyCover
 from vaylix_server.access.authenticator import lockout_policy_of
-from vaylix_server.audit.trail import Retention
 from vaylix_server.limits.budget import budget_bytes
 from vaylix_server.limits.memory import container_limit
 from vaylix_server.settings.audit import parse_key_patterns
@@ -34,11 +33,10 @@ def follow_settings(services: Services, registry: SessionRegistry) -> None:
     services.protocol_settings = protocol_settings_of(settings, is_member=cluster is not None)
     services.slow_log.threshold_seconds = settings.slow_command_threshold_ms / 1000
     services.backups.retention.count = settings.backup_retain
-    services.authenticator.set_policy(lockout_policy_of(settings))
+    services.authenticator.lockouts.policy = lockout_policy_of(settings)
     if cluster is not None:
-        cluster.lockout.set_policy(lockout_policy_of(settings))
+        cluster.lockout.table.policy = lockout_policy_of(settings)
     if trail is not None:
-        trail.retention = Retention(settings.audit_rotate_bytes, settings.audit_retain_files)
         trail.blocks = settings.audit_fail_policy == "block"
     if services.diagnostics.backup is not None:
         services.diagnostics.backup.interval_seconds = settings.backup_interval_seconds

@@ -9,7 +9,7 @@ from vaylix_audit import AuditLog, HmacSigner, checkpoints_path
 from vaylix_audit.errors import AuditError, FileSystemError
 from vaylix_server.audit.key import KEY_NAME, signing_key
 from vaylix_server.audit.outside_rotation import new_log_remedy, rotation_remedy
-from vaylix_server.audit.trail import AuditTrail, Retention
+from vaylix_server.audit.trail import AuditTrail
 from vaylix_server.errors import StartupError
 
 if TYPE_CHECKING:
@@ -55,8 +55,7 @@ def open_trail(
         trail = AuditTrail(
             partial(AuditLog.open, path, signer=signer),
             problems=problems,
-            retention=Retention(settings.audit_rotate_bytes, settings.audit_retain_files),
-            blocks=settings.audit_fail_policy == "block",
+            settings=settings,
         )
     except AuditError as error:
         what = error.what if error.path is None else f"{error.path}: {error.what}"
