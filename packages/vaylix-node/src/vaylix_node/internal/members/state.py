@@ -214,8 +214,9 @@ class ClusterState(
     def encode(self) -> bytes:
         """Return the content of the file."""
         fields = msgspec.to_builtins(self)
-        if not self.is_new:
-            del fields["is_new"]
+        for optional in ("is_new", "requested_hashes"):
+            if not fields[optional]:
+                del fields[optional]
         del fields["other_secrets"], fields["unapplied_secret"]
         if self.is_secret_logged:
             # Omitted, not empty: a version that does not read it from the log would accept that.
