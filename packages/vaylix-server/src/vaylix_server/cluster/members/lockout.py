@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_node.internal.network.wire import StreamError
 from vaylix_protocol import ErrorCode
 from vaylix_server.access.authenticator import lockout_policy_of
-from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
+from vaylix_server.access.lockout import LockoutTable
 from vaylix_server.cluster.dialect import PEER_NAME
 
 if TYPE_CHECKING:
@@ -48,12 +48,8 @@ class PeerLockout:
         self._now_ms = now_ms
         self._records_all = settings.audit_commands
         # The address is also the name, so that no failure counts against other addresses.
-        self._lockouts = LockoutTable(lockout_policy_of(settings))
+        self.table = LockoutTable(lockout_policy_of(settings))
         self._admitted: deque[tuple[str, str, str]] = deque(maxlen=REMEMBERED_NODES_MAX)
-
-    def set_policy(self, policy: LockoutPolicy) -> None:
-        """Apply other limits to the failures from now on."""
-        self._lockouts.policy = policy
 
     def on_proof(self, hello: Hello, address: str, is_correct: bool) -> None:  # noqa: FBT001
         """Record the proof of a node that has dialed; raises `StreamError` if it is locked out."""
@@ -71,7 +67,7 @@ class PeerLockout:
             if not is_locked:
                 self._record_failure(hello, address)
         elif not is_member:
-            self._lockouts.record_success(address, address)
+            self.table.record_success(address, address)
             self.on_authenticated(hello, address)
 
     def on_authenticated(self, hello: Hello, address: str) -> None:
@@ -83,22 +79,22 @@ class PeerLockout:
 
     def is_locked(self, address: str) -> bool:
         """Return whether proofs of the credentials from an address are refused unseen."""
-        return self._lockouts.is_locked(address, address, self._now_ms())
+        return self.table.is_locked(address, address, self._now_ms())
 
     def locks(self) -> list[tuple[str, str, int]]:
         """Return the locks as `Authenticator.locks` does, under the name `PEER_NAME`."""
-        locks = self._lockouts.locks(self._now_ms())
+        locks = self.table.locks(self._now_ms())
         return [(PEER_NAME, address, seconds) for _, address, seconds in locks if address]
 
     def unlock(self, username: str) -> int:
         """End all locks if the name is `PEER_NAME`; return how many that were."""
         locks = self.locks() if username == PEER_NAME else []
         for _, address, _ in locks:
-            self._lockouts.unlock(address, self._now_ms())
+            self.table.unlock(address, self._now_ms())
         return len(locks)
 
     def _record_failure(self, hello: Hello, address: str) -> None:
-        locks = self._lockouts.record_failure(address, address, self._now_ms()) is not None
+        locks = self.table.record_failure(address, address, self._now_ms()) is not None
         details = _details(hello, address) | {"locked": str(locks).lower()}
         if self._records_all:
             self._events.audit(_FAILURE, details)
@@ -109,7 +105,7 @@ class PeerLockout:
             self._events.warn_of_caller(
                 address,
                 f"no new node is admitted from {address} for "
-                f"{self._lockouts.policy.lockout_seconds} s: too many failed peer logins; "
+                f"{self.table.policy.lockout_seconds} s: too many failed peer logins; "
                 f"`unlock user {PEER_NAME}` ends that",
             )
 
