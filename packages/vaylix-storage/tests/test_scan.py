@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 
 from vaylix_storage import ExecResult, Keyspace, ScanPage
 from vaylix_storage.commands import Clear, Del, Exec, Incr, Scan, Set, SetOptions
+from vaylix_storage.keyspace import _scan
 from vaylix_storage.keyspace._glob import Glob
+from vaylix_storage.keyspace._position import position_of
 from vaylix_storage.keyspace._scan import VISITS_MAX
 
 NOW = 1_000_000
@@ -216,7 +218,7 @@ def test_a_transaction_of_scans_sorts_no_more_than_one_scan() -> None:
     (result,) = keyspace.apply([Exec(scans)], NOW, want_results=True)
     assert isinstance(result, ExecResult)
     pages = [page for page in result.results if isinstance(page, ScanPage)]
-    assert [len(page.keys) for page in pages] == [1] * 5 + [0] * 995
+    assert [len(page.keys) for page in pages] == [1] * 4 + [0] * 996
 
 
 @pytest.mark.medium
@@ -279,7 +281,7 @@ def test_keys_without_the_prefix_of_the_pattern_cost_less_than_a_visit() -> None
 
 def test_a_call_visits_a_bounded_number_of_keys() -> None:
     keyspace = keyspace_of([b"key:%d" % number for number in range(3 * VISITS_MAX)])
-    page = keyspace.scan(0, b"*nothing", 10, NOW)
+    page = keyspace.scan(0, b"*key:", 10, NOW)
     assert page.keys == []
     assert page.cursor != 0
     page = keyspace.scan(0, None, 10**9, NOW)
@@ -287,6 +289,33 @@ def test_a_call_visits_a_bounded_number_of_keys() -> None:
     assert len(scan_all(keyspace, b"key:1*")) == sum(
         str(number).startswith("1") for number in range(3 * VISITS_MAX)
     )
+
+
+def test_the_search_for_the_text_of_a_pattern_counts_towards_the_bound():
+    keys = [b"%d" % number + bytes(8192) for number in range(2000)]
+    page = keyspace_of(keys).scan(0, b"*nothing*", 10, NOW)
+    assert page.keys == []
+    assert page.cursor != 0
+
+
+@pytest.mark.parametrize("pattern", [None, b"key:*", b"*:1*"])
+def test_a_page_orders_only_the_shards_at_its_ends(monkeypatch, pattern):
+    keys = [b"key:%d" % number for number in range(10_000)]
+    keyspace, ordered = keyspace_of(keys), []
+    monkeypatch.setattr(_scan, "crc32", lambda key: ordered.append(key) or crc32(key))
+    found = scan_all(keyspace, pattern, 1000)
+    assert sorted(found) == sorted(filter(Glob(pattern or b"*").matches, keys))
+    assert len(ordered) < 200
+
+
+def test_the_cursor_of_a_restricted_user_costs_one_position(monkeypatch):
+    keys = sorted((b"key:%d" % number for number in range(10_000)), key=position_of)
+    keyspace, hashed = keyspace_of(keys), []
+    monkeypatch.setattr(_scan, "position_of", lambda key: hashed.append(key) or position_of(key))
+    for behind in (0, 1):
+        cursor = _scan.cursor_at(position_of(keys[50]) + behind)
+        assert keyspace.scan(cursor, None, 500, NOW).keys == sorted(keys[50 + behind :][:500])
+    assert hashed == [keys[50]] * 2
 
 
 @pytest.mark.parametrize(
@@ -322,6 +351,7 @@ def test_patterns_mean_what_a_regular_expression_means(pattern: str, key: str) -
     expression = "".join({"*": ".*", "?": "."}.get(part, re.escape(part)) for part in pattern)
     expected = re.fullmatch(expression, key, re.DOTALL) is not None
     assert Glob(pattern.encode()).matches(key.encode()) is expected
+    assert scan_all(keyspace_of([key.encode()]), pattern.encode()) == [key.encode()] * expected
 
 
 @pytest.mark.parametrize("pattern", [b"*a" * 500 + b"b", b"*" + b"?a" * 500 + b"b*", b"*?" * 500])
@@ -338,6 +368,7 @@ def test_hostile_patterns_take_bounded_time(pattern: bytes) -> None:
 def test_keys_that_are_not_utf_8_are_matched_too() -> None:
     assert Glob(b"a?c").matches(b"a\xffc")
     assert Glob(b"*\xff*").matches(b"a\xffc")
+    assert scan_all(keyspace_of([b"\xc3", "ä".encode()]), b"\xc3*") == [b"\xc3"]
 
 
 def test_all_scans_of_a_transaction_share_one_bound() -> None:

@@ -57,21 +57,33 @@ class _Segment:
 class Glob:
     """One pattern, ready to be matched against many keys."""
 
-    __slots__ = ("_has_star", "_head", "_middle", "_tail", "cost_shift", "prefix")
-
     def __init__(self, pattern: bytes) -> None:
         texts = pattern.decode(errors="surrogateescape").split("*")
-        # Every key that matches begins with this.
-        self.prefix = pattern.partition(b"*")[0].partition(b"?")[0]
+        # Every key that matches begins with `prefix`, and contains `_literal`.
+        self.prefix, *literals = pattern.replace(b"?", b"*").split(b"*")
+        self._literal = max(literals, key=len, default=b"")
+        # Whether the prefix alone decides. It does not if it ends with half a character.
+        self.is_prefix = pattern == texts[0].encode(errors="replace") + b"*" == self.prefix + b"*"
         self._has_star = len(texts) > 1
         self._head = _Segment(texts[0])
         self._tail = _Segment(texts[-1])
         self._middle = [_Segment(text) for text in texts[1:-1] if text]
         # A key of n bytes costs about n >> cost_shift key visits.
-        self.cost_shift = 3 if any(segment.is_wild for segment in self._middle) else 8
+        is_wild = any(segment.is_wild for segment in self._middle)
+        self.cost_shift = 3 if is_wild else 32 if self.is_prefix else 8
+
+    def candidates(self, keys: list[bytes]) -> tuple[list[bytes], int]:
+        """Return the keys that may match, and the bytes searched. Much faster than `matches`."""
+        if prefix := self.prefix:
+            keys = [key for key in keys if key.startswith(prefix)]
+        if not (literal := self._literal):
+            return keys, 0
+        return [key for key in keys if key.find(literal) >= 0], sum(map(len, keys))
 
     def matches(self, key: bytes) -> bool:
         """Return whether the whole key fits the pattern."""
+        if self.is_prefix:
+            return key.startswith(self.prefix)
         text = key.decode(errors="surrogateescape")
         head, tail = self._head, self._tail
         if not self._has_star:

@@ -14,6 +14,7 @@ cursor to go on with.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -35,7 +36,7 @@ PAGE_KEYS_DEFAULT: Final = 10
 VISITS_MAX: Final = 4096
 # A key on the page counts as one more visit for each 256 bytes.
 _VISIT_SHIFT: Final = 8
-# To sort eight keys by their CRC takes as long as one visit.
+# To list eight keys, and to filter or sort them, takes as long as one visit.
 _SORT_SHIFT: Final = 3
 # Keys of one position come on one page. Only names made for it share one in such numbers: then the
 # rest of them is left out.
@@ -62,12 +63,10 @@ def scan_page(
     start = position_at(cursor)
     if visits_max <= 0:
         return postponed(cursor), 0
-    page = _Page(pattern, count, now_ms, visits_max)
+    page = _Page(table, pattern, count, now_ms, visits_max)
     shard_index = table.next_filled(start >> _SHARD_SHIFT)
     while shard_index < SHARD_COUNT:
-        ordered, cost = _ordered(table, shard_index, start, page.prefix)
-        page.visits += cost
-        end = page.fill(table, ordered)
+        end = page.add_shard(shard_index, start)
         shard_index = table.next_filled(shard_index + 1)
         if end is None and shard_index < SHARD_COUNT and page.is_full:
             end = shard_index << _SHARD_SHIFT
@@ -76,39 +75,17 @@ def scan_page(
     return ScanPage(0, sorted(page.found)), page.visits
 
 
-def shard_page(table: Table, cursor: int, prefix: bytes) -> tuple[ScanPage, int] | None:
-    """Return the keys of the next shard that have a prefix, and the cost in key visits.
-
-    They need no order, which saves most of the time of `scan_page`. Dead keys are among them.
-    Returns None for a cursor within a shard, and for a shard that exceeds a page.
-    """
-    shard_index, offset = divmod(position_at(cursor), 1 << _SHARD_SHIFT)
-    shard_index = table.next_filled(shard_index)
-    if shard_index >= SHARD_COUNT:
-        return ScanPage(0, []), 0
-    if offset or table.count_in(shard_index) > VISITS_MAX:
-        return None
-    shard = table.keys_in(shard_index)
-    keys = [key for key in shard if key.startswith(prefix)]
-    length_cost = sum([len(key) for key in keys]) >> _VISIT_SHIFT
-    if length_cost > VISITS_MAX:
-        return None
-    end = cursor_at(shard_index + 1 << _SHARD_SHIFT) if shard_index + 1 < SHARD_COUNT else 0
-    return ScanPage(end, keys), max(1, len(keys), len(shard) >> _SORT_SHIFT) + length_cost
-
-
 class _Page:
     """The keys that a SCAN has found so far, and how many it may still visit."""
 
-    __slots__ = ("_glob", "_now_ms", "_visits_max", "_wanted", "found", "prefix", "visits")
-
     def __init__(
-        self, pattern: bytes | None, count: int | None, now_ms: int, visits_max: int
+        self, table: Table, pattern: bytes | None, count: int | None, now_ms: int, visits_max: int
     ) -> None:
-        self._glob = None if pattern is None else Glob(pattern)
-        self.prefix = b"" if self._glob is None else self._glob.prefix
+        self._table = table
+        self._glob = Glob(b"*" if pattern is None else pattern)
         self._wanted = _wanted(count)
         self._now_ms = now_ms
+        self._has_dead = table.due_count(now_ms) > 0
         self._visits_max = visits_max
         self.found: list[bytes] = []
         self.visits = 0
@@ -117,8 +94,36 @@ class _Page:
     def is_full(self) -> bool:
         return len(self.found) >= self._wanted or self.visits >= self._visits_max
 
-    def fill(self, table: Table, ordered: Iterable[tuple[int, bytes]]) -> int | None:
-        """Visit keys of a shard, at least one; return where to go on, None for its end."""
+    def add_shard(self, shard_index: int, start: int) -> int | None:
+        """Visit a shard from the position `start` on; return where to go on, None for its end."""
+        if (order := self._table.order_of(shard_index)) is not None:
+            return self._add_in_order(_iterate(order, start))
+        shard = self._table.keys_in(shard_index)
+        keys, searched_bytes = self._glob.candidates(shard)
+        self.visits += (len(shard) + (searched_bytes >> _VISIT_SHIFT)) >> _SORT_SHIFT
+        if not keys:
+            self.visits += 1
+            return None
+        if start <= shard_index << _SHARD_SHIFT and self._add_all(keys):
+            return None
+        ordered, cost = _ordered(keys, start)
+        self.visits += cost
+        return self._add_in_order(ordered)
+
+    def _add_all(self, keys: list[bytes]) -> bool:
+        """Visit all keys of a shard if the page has room for them. They then need no order."""
+        longest = max(map(len, keys))
+        cost = len(keys) * (1 + (longest >> _VISIT_SHIFT) + (longest >> self._glob.cost_shift))
+        if len(self.found) + len(keys) > self._wanted or self.visits + cost > self._visits_max:
+            return False
+        self.visits += cost
+        if self._has_dead:
+            keys = [key for key in keys if self._table.stamp(key, self._now_ms) is not None]
+        self.found += keys if self._glob.is_prefix else filter(self._glob.matches, keys)
+        return True
+
+    def _add_in_order(self, ordered: Iterable[tuple[int, bytes]]) -> int | None:
+        """Visit keys until the page is full, at least one; return the position of the next."""
         last_position = -1
         for position, key in ordered:
             if last_position >= 0 and self.is_full:
@@ -127,17 +132,11 @@ class _Page:
                 if self.visits >= self._visits_max + _SAME_POSITION_VISITS_MAX:
                     return position + 1
             last_position = position
-            self.visits += 1
-            if table.stamp(key, self._now_ms) is not None and self._matches(key):
+            self.visits += 1 + (len(key) >> self._glob.cost_shift)
+            if self._table.stamp(key, self._now_ms) is not None and self._glob.matches(key):
                 self.visits += len(key) >> _VISIT_SHIFT
                 self.found.append(key)
         return None
-
-    def _matches(self, key: bytes) -> bool:
-        if self._glob is None:
-            return True
-        self.visits += len(key) >> self._glob.cost_shift
-        return self._glob.matches(key)
 
 
 def _wanted(count: int | None) -> int:
@@ -178,32 +177,21 @@ def position_at(cursor: int) -> int:
     return cursor >> 32 << LOWER_BITS
 
 
-def _ordered(
-    table: Table, shard_index: int, start: int, prefix: bytes
-) -> tuple[Iterable[tuple[int, bytes]], int]:
-    """Return the keys of a shard from a position on, in order, and how many visits that took.
+def _ordered(keys: list[bytes], start: int) -> tuple[Iterable[tuple[int, bytes]], int]:
+    """Return the keys from a position on, in order, and the further visits that this took.
 
-    Keys without the prefix may be left out, which is much cheaper than to visit them.
-
-    Where all CRCs differ and the start has no lower part, the lower parts cannot matter and are
-    left 0: BLAKE2b costs ten times what all the rest does.
+    Where all CRCs differ, the lower parts cannot change the order and are left 0: BLAKE2b costs ten
+    times what all the rest does.
     """
-    order = table.order_of(shard_index)
-    if order is not None:
-        return _iterate(order, start), 0
-    shard = table.keys_in(shard_index)
-    cost = len(shard) >> _SORT_SHIFT
-    if prefix:
-        shard = [key for key in shard if key.startswith(prefix)]
-        # A shard without such a key must count, too.
-        cost += 1
-    hashes = {crc32(key): key for key in shard}
-    if len(hashes) == len(shard) and not start & ((1 << LOWER_BITS) - 1):
-        positions = ((upper << LOWER_BITS, key) for upper, key in hashes.items())
-    else:
-        positions = ((position_of(key), key) for key in shard)
-        cost = max(cost, len(shard))
-    return sorted(item for item in positions if item[0] >= start), cost
+    by_crc = dict(zip(map(crc32, keys), keys, strict=True))
+    first, lower = divmod(start, 1 << LOWER_BITS)
+    if len(by_crc) < len(keys):
+        positions = zip(map(position_of, keys), keys, strict=True)
+        return sorted(item for item in positions if item[0] >= start), len(keys)
+    if lower and first in by_crc and position_of(by_crc[first]) < start:
+        first += 1
+    crcs = sorted(by_crc)
+    return ((crc << LOWER_BITS, by_crc[crc]) for crc in crcs[bisect_left(crcs, first) :]), 0
 
 
 def _iterate(order: ExpiryIndex, start: int) -> Iterator[tuple[int, bytes]]:
