@@ -143,8 +143,10 @@ def without_hash_values(reply: vtp.Reply | ClientError) -> vtp.Reply | ClientErr
 
     The server cannot do this: if a client does not ask for kinds, its prefixes lack the hashes.
     """
+    if type(reply) not in _WITH_ITEMS:
+        return reply
     holder = cast("vtp.Items", reply)
-    if type(reply) not in _WITH_ITEMS or vtp.TypedItem not in map(type, holder.items):
+    if vtp.TypedItem not in map(type, holder.items):
         return reply
     replace = msgspec.structs.replace
     items = [replace(item, value=None) if item.kind else item for item in holder.items]

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from struct import Struct
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from vaylix_protocol._compression import Compressor, decompress
 from vaylix_protocol._constants import FRAME_BYTES_MAX, Compression

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from string import punctuation
+import re
 from typing import Final
 from urllib.parse import quote
 
 NAME_LENGTH_MAX: Final = 1024
+_UNLISTED: Final = re.compile(r"[^!-~]+")
 
 
 def listed_name(name: str) -> str:
@@ -14,7 +15,8 @@ def listed_name(name: str) -> str:
 
     The result is cut to `NAME_LENGTH_MAX` characters.
     """
-    return quote(name[:NAME_LENGTH_MAX], safe=punctuation, errors="replace")[:NAME_LENGTH_MAX]
+    word = _UNLISTED.sub(lambda run: quote(run[0], errors="replace"), name[:NAME_LENGTH_MAX])
+    return word[:NAME_LENGTH_MAX]
 
 
 def client_fields(text: str) -> dict[str, str]:

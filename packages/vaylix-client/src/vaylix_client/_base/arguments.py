@@ -38,7 +38,9 @@ def to_bytes(text: str | bytes) -> bytes:
 
 def value_bytes(value: Value) -> bytes:
     """Return a value as bytes. A `bool` is refused: it would come back as a true `b"0"`."""
-    if isinstance(value, (str, bytes)):
+    if isinstance(value, bytes):
+        return value
+    if isinstance(value, str):
         return to_bytes(value)
     if isinstance(value, int) and not isinstance(value, bool):  # type: ignore[redundant-expr]
         return b"%d" % value

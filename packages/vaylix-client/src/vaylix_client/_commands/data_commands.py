@@ -7,7 +7,7 @@ A lifetime is a number of seconds (in `px`, of milliseconds), whole or not, or a
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_client import _call as reply
 from vaylix_client._base.arguments import (
@@ -58,6 +58,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from vaylix_client._item import Sum
+
+# The default page of `scan()`. With a server's default of 10, round trips would take all the time.
+SCAN_KEYS: Final = 1000
 
 
 def _set(

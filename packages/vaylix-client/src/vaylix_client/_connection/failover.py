@@ -12,6 +12,7 @@ A driver connects anew, asks about the `LostRequests`, and sends the calls of `F
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._connection.lost_requests import is_recoverable
@@ -51,7 +52,7 @@ LEFT: Final = Cause.io_error("its node does not lead the cluster any more")
 
 def has_failure(outcomes: Sequence[Outcome]) -> bool:
     """Whether a failover could have anything to do."""
-    return any(isinstance(outcome, FAILURES) for outcome in outcomes)
+    return any(map(isinstance, outcomes, repeat(FAILURES)))
 
 
 def is_redirected(outcome: Outcome, route: Route) -> bool:

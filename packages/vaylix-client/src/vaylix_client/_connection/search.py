@@ -106,8 +106,15 @@ class Search:
         self._doubt_count = 0
         # Whether a node that does not lead has accepted the login.
         self._is_login_accepted = False
-        # What the caller raises when no step is left.
-        self.failure: ClientError = route.no_leader()
+        self._failure: ClientError | None = None
+
+    @property
+    def failure(self) -> ClientError:
+        """What the caller raises when no step is left."""
+        if self._failure is None and self._route.is_single:
+            whole = replace(self._route.only, connect_timeout_seconds=self._seconds)
+            return dial_error(TimeoutError(), whole)
+        return self._failure or self._route.no_leader()
 
     def steps(self, left_address: str | None, *, is_background: bool) -> Iterator[Attempt | Pause]:
         """Yield the steps. Raise `AuthenticationError` for a login that must not be repeated."""
@@ -166,7 +173,7 @@ class Search:
         elif not concerns_one_node(error):
             self._give_up(error)
         elif error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code:
-            self.failure, self._is_refused_for_load = error, True
+            self._failure, self._is_refused_for_load = error, True
         elif self._is_time_enough:
             self._note(error)
         self._address = ""
@@ -193,7 +200,7 @@ class Search:
         self._failures.pop(self._address, None)
         self._failures[self._address] = error
         if not self._is_refused_for_load:
-            self.failure = _most_telling([*self._failures.values()])
+            self._failure = _most_telling([*self._failures.values()])
 
     def _logs_in_again(self) -> bool:
         """Whether to repeat a doubtful login. The server counts such repeats once."""
@@ -202,7 +209,7 @@ class Search:
     def _dials_again_after(self, error: ClientError) -> bool:
         if not is_turned_away(error) or self._route.only.socket_path is not None:
             return False
-        self.failure = error
+        self._failure = error
         self._turned_away_count += 1
         self._turned_away_seconds += self._now() - self._attempt_at
         is_cluster = self._route.findings.timeouts is not None
@@ -218,8 +225,6 @@ class Search:
 
     def _at_one_host(self) -> Iterator[Attempt]:
         node, number = self._route.only, 0
-        whole = replace(node, connect_timeout_seconds=self._seconds)
-        self.failure = dial_error(TimeoutError(), whole)
         # A local socket leads to one server.
         share = self._seconds * (_FIRST_HELLO_SHARE if node.socket_path is None else 1)
         while (left := self._deadline - self._now()) > 0:
