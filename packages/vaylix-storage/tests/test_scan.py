@@ -218,7 +218,7 @@ def test_a_transaction_of_scans_sorts_no_more_than_one_scan() -> None:
     (result,) = keyspace.apply([Exec(scans)], NOW, want_results=True)
     assert isinstance(result, ExecResult)
     pages = [page for page in result.results if isinstance(page, ScanPage)]
-    assert [len(page.keys) for page in pages] == [1] * 4 + [0] * 996
+    assert [len(page.keys) for page in pages] == [1] * 5 + [0] * 995
 
 
 @pytest.mark.medium
@@ -305,7 +305,7 @@ def test_a_page_orders_only_the_shards_at_its_ends(monkeypatch, pattern):
     monkeypatch.setattr(_scan, "crc32", lambda key: ordered.append(key) or crc32(key))
     found = scan_all(keyspace, pattern, 1000)
     assert sorted(found) == sorted(filter(Glob(pattern or b"*").matches, keys))
-    assert len(ordered) < 200
+    assert len(ordered) < len(keys) // 20
 
 
 def test_the_cursor_of_a_restricted_user_costs_one_position(monkeypatch):
@@ -393,7 +393,7 @@ def test_all_scans_of_a_transaction_share_one_bound() -> None:
         if cursor == 0:
             break
     assert sorted(seen) == sorted(keys)
-    assert transactions == 4
+    assert transactions == 3
 
 
 def test_a_scan_behind_a_transaction_has_a_bound_of_its_own() -> None:

@@ -41,6 +41,8 @@ _SORT_SHIFT: Final = 3
 # Keys of one position come on one page. Only names made for it share one in such numbers: then the
 # rest of them is left out.
 _SAME_POSITION_VISITS_MAX: Final = 2 * VISITS_MAX
+# Small shards are listed together, up to so many keys. No shard of that size is crowded.
+_STEP_KEYS_MAX: Final = 256
 _SHARD_SHIFT: Final = POSITION_BITS - SHARD_BITS
 _CURSOR_MAX: Final = (1 << 53) - 1
 # Of the distance that a page has covered, a restricted cursor keeps so many leading bits.
@@ -66,8 +68,13 @@ def scan_page(
     page = _Page(table, pattern, count, now_ms, visits_max)
     shard_index = table.next_filled(start >> _SHARD_SHIFT)
     while shard_index < SHARD_COUNT:
-        end = page.add_shard(shard_index, start)
-        shard_index = table.next_filled(shard_index + 1)
+        if (order := table.order_of(shard_index)) is not None:
+            end = page.add_in_order(_iterate(order, start))
+            shard_index = table.next_filled(shard_index + 1)
+        else:
+            first = start if start > shard_index << _SHARD_SHIFT else 0
+            keys, shard_index = _shards_from(table, shard_index, 0 if first else page.step_keys)
+            end = page.add(keys, first)
         if end is None and shard_index < SHARD_COUNT and page.is_full:
             end = shard_index << _SHARD_SHIFT
         if end is not None:
@@ -87,6 +94,7 @@ class _Page:
         self._now_ms = now_ms
         self._has_dead = table.due_count(now_ms) > 0
         self._visits_max = visits_max
+        self._listed_count = 0
         self.found: list[bytes] = []
         self.visits = 0
 
@@ -94,24 +102,25 @@ class _Page:
     def is_full(self) -> bool:
         return len(self.found) >= self._wanted or self.visits >= self._visits_max
 
-    def add_shard(self, shard_index: int, start: int) -> int | None:
-        """Visit a shard from the position `start` on; return where to go on, None for its end."""
-        if (order := self._table.order_of(shard_index)) is not None:
-            return self._add_in_order(_iterate(order, start))
-        shard = self._table.keys_in(shard_index)
-        keys, searched_bytes = self._glob.candidates(shard)
-        self.visits += (len(shard) + (searched_bytes >> _VISIT_SHIFT)) >> _SORT_SHIFT
-        if not keys:
-            self.visits += 1
-            return None
-        if start <= shard_index << _SHARD_SHIFT and self._add_all(keys):
+    @property
+    def step_keys(self) -> int:
+        """How many keys to list next: as many as the page lacks, or as it has left out so far."""
+        lacking = min(self._wanted - len(self.found), self._visits_max - self.visits)
+        return min(max(lacking, self._listed_count - len(self.found)), _STEP_KEYS_MAX)
+
+    def add(self, listed: list[bytes], start: int) -> int | None:
+        """Visit whole shards from the position `start` on; return where to go on within them."""
+        keys, searched_bytes = self._glob.candidates(listed)
+        self._listed_count += len(listed)
+        self.visits += (len(listed) - len(keys) + (searched_bytes >> _VISIT_SHIFT)) >> _SORT_SHIFT
+        if not keys or (not start and self._add_all(keys)):
             return None
         ordered, cost = _ordered(keys, start)
         self.visits += cost
-        return self._add_in_order(ordered)
+        return self.add_in_order(ordered)
 
     def _add_all(self, keys: list[bytes]) -> bool:
-        """Visit all keys of a shard if the page has room for them. They then need no order."""
+        """Visit all of the keys if the page has room for them. They then need no order."""
         longest = max(map(len, keys))
         cost = len(keys) * (1 + (longest >> _VISIT_SHIFT) + (longest >> self._glob.cost_shift))
         if len(self.found) + len(keys) > self._wanted or self.visits + cost > self._visits_max:
@@ -122,7 +131,7 @@ class _Page:
         self.found += keys if self._glob.is_prefix else filter(self._glob.matches, keys)
         return True
 
-    def _add_in_order(self, ordered: Iterable[tuple[int, bytes]]) -> int | None:
+    def add_in_order(self, ordered: Iterable[tuple[int, bytes]]) -> int | None:
         """Visit keys until the page is full, at least one; return the position of the next."""
         last_position = -1
         for position, key in ordered:
@@ -177,8 +186,18 @@ def position_at(cursor: int) -> int:
     return cursor >> 32 << LOWER_BITS
 
 
+def _shards_from(table: Table, shard_index: int, count: int) -> tuple[list[bytes], int]:
+    """Return the keys of a shard, and of more up to `count` in all, and the next filled one."""
+    keys: list[bytes] = []
+    while True:
+        keys += table.keys_in(shard_index)
+        shard_index = table.next_filled(shard_index + 1)
+        if shard_index >= SHARD_COUNT or len(keys) + table.count_in(shard_index) > count:
+            return keys, shard_index
+
+
 def _ordered(keys: list[bytes], start: int) -> tuple[Iterable[tuple[int, bytes]], int]:
-    """Return the keys from a position on, in order, and the further visits that this took.
+    """Return the keys from a position on, in order, and how many visits that took.
 
     Where all CRCs differ, the lower parts cannot change the order and are left 0: BLAKE2b costs ten
     times what all the rest does.
@@ -191,7 +210,8 @@ def _ordered(keys: list[bytes], start: int) -> tuple[Iterable[tuple[int, bytes]]
     if lower and first in by_crc and position_of(by_crc[first]) < start:
         first += 1
     crcs = sorted(by_crc)
-    return ((crc << LOWER_BITS, by_crc[crc]) for crc in crcs[bisect_left(crcs, first) :]), 0
+    del crcs[: bisect_left(crcs, first)]
+    return ((crc << LOWER_BITS, by_crc[crc]) for crc in crcs), len(keys) >> _SORT_SHIFT
 
 
 def _iterate(order: ExpiryIndex, start: int) -> Iterator[tuple[int, bytes]]:
