@@ -156,6 +156,60 @@ async def test_a_snapshot_shows_that_the_new_password_was_logged_before(tmp_path
         assert has_password(leader, ALTERED)
 
 
+async def stop_after_its_request(node, patch):
+    """Let a node ask for SECOND, and stop before it looks at the outcome."""
+    request = administrator.Administrator._request_change
+
+    def request_once(self, state):
+        request(self, state)
+        self._is_settled = lambda: False
+
+    patch.setattr(administrator.Administrator, "_request_change", request_once)
+    await node.stop()
+    await start(node, password=SECOND)
+    await until(lambda: node.server.services.cluster._store.state.requested_hashes)
+    await node.stop()
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+async def test_a_node_that_stops_after_its_request_undoes_no_later_change(
+    tmp_path, monkeypatch, by_snapshot
+):
+    async with formed(tmp_path) as cluster:
+        _, node, other = await cluster.roles()
+        with monkeypatch.context() as patch:
+            await stop_after_its_request(node, patch)
+        await until(lambda: has_password(other, SECOND))
+        with monkeypatch.context() as patch:
+            # The node follows the log, but does not look at its credentials yet.
+            patch.setattr(administrator.Administrator, "reconcile", lambda _: False)
+            await start(node)
+            node.server.services.cluster._administrator.reconcile = lambda: False
+        await other.stop()
+        await start(other, password=THIRD)
+        await settle([other])
+        await until(lambda: has_password(node, THIRD))
+        if by_snapshot:
+            # A snapshot has only the last configured credentials.
+            node.settings = replace(node.settings, password=THIRD)
+            assert await (await node.connect()).ask(vtp.Save()) == vtp.Ok()
+        await node.stop()
+        await start(node, password=SECOND)
+        await settle([node])
+        assert has_password(node, THIRD)
+
+
+async def test_a_request_that_was_lost_is_repeated_after_a_restart(tmp_path, monkeypatch):
+    async with formed(tmp_path) as cluster:
+        _, node, _ = await cluster.roles()
+        with monkeypatch.context() as patch:
+            patch.setattr(administrator.Administrator, "_write", lambda *_: None)
+            await stop_after_its_request(node, patch)
+        await start(node)
+        await settle([node])
+        assert has_password(node, SECOND)
+
+
 async def test_a_node_can_return_to_the_password_of_the_others(tmp_path):
     async with formed(tmp_path) as cluster:
         node = cluster.nodes[0]

@@ -118,6 +118,9 @@ class ClusterState(
     administrator: tuple[str, str] | None = None
     # The SHA-256 of the last password hashes that this server has asked to have logged.
     requested_hashes: tuple[str, ...] = ()
+    # A change that is not known to be done: the user and hash for `administrator`, and the SHA-256
+    # of the logged hash that it is to replace.
+    requested_change: tuple[str, str, str] | None = None
     began_empty: bool = False
     former_members: tuple[FormerMember, ...] = ()
     # Until this node has caught up with its cluster for the first time.
@@ -214,7 +217,7 @@ class ClusterState(
     def encode(self) -> bytes:
         """Return the content of the file."""
         fields = msgspec.to_builtins(self)
-        for optional in ("is_new", "requested_hashes"):
+        for optional in ("is_new", "requested_hashes", "requested_change"):
             if not fields[optional]:
                 del fields[optional]
         del fields["other_secrets"], fields["unapplied_secret"]
