@@ -3,93 +3,36 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
+    from vaylix_node.internal.members.membership import Membership
+    from vaylix_node.internal.members.state import StateStore
+    from vaylix_node.internal.network.peers import Peers
     from vaylix_node.internal.raft.status import DriverStatus
-    from vaylix_replication import Status
+    from vaylix_server.cluster.members.secret import SecretKeeper
     from vaylix_server.cluster.messages import ClusterView
-    from vaylix_server.state.digest import Digest
-
-
-class _Membership(Protocol):
-    @property
-    def is_member(self) -> bool: ...
-
-
-class _CatchUp(Protocol):
-    @property
-    def is_current(self) -> bool: ...
-    @property
-    def is_lagging(self) -> bool: ...
-    def is_stale(self, status: Status) -> bool: ...
-
-
-class _Voters(Protocol):
-    @property
-    def missing(self) -> dict[str, bool]: ...
-
-
-class _StalledWrites(Protocol):
-    @property
-    def cause(self) -> str | None: ...
-
-
-class _LeaderLink(Protocol):
-    @property
-    def is_lost(self) -> bool: ...
-
-
-class _DataCheck(Protocol):
-    @property
-    def agreed(self) -> Digest | None: ...
-    @property
-    def agreement_age_seconds(self) -> float | None: ...
-    def unchecked_copies(self) -> dict[str, list[str]]: ...
-    def suspect_entries(self) -> range | None: ...
-
-
-class _Secret(Protocol):
-    @property
-    def phase(self) -> str | None: ...
-    @property
-    def awaited(self) -> Sequence[str]: ...
-    @property
-    def current(self) -> bytes: ...
-
-
-class _Peers(Protocol):
-    @property
-    def opened_count(self) -> int: ...
-    @property
-    def reconnect_count(self) -> int: ...
-    @property
-    def dropped_bulk(self) -> int: ...
-    @property
-    def dropped_control(self) -> int: ...
-
-
-class _Identity(Protocol):
-    @property
-    def node_id(self) -> str: ...
-    @property
-    def cluster_name(self) -> str: ...
+    from vaylix_server.cluster.monitors.catch_up import CatchUp
+    from vaylix_server.cluster.monitors.data_check import DataCheck
+    from vaylix_server.cluster.monitors.leader_link import LeaderLink
+    from vaylix_server.cluster.monitors.stalled_writes import StalledWrites
+    from vaylix_server.cluster.monitors.voters import VoterWatch
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterStatus:
-    """The parts of a node, each narrowed to its queries. Used on the loop's thread only."""
+    """The parts of a node, for queries only. Used on the loop's thread only."""
 
-    identity: _Identity
+    store: StateStore
     driver: DriverStatus
-    membership: _Membership
-    catch_up: _CatchUp
-    voters: _Voters
-    stalled_writes: _StalledWrites
-    leader_link: _LeaderLink
-    data_check: _DataCheck
+    membership: Membership
+    catch_up: CatchUp
+    voters: VoterWatch
+    stalled_writes: StalledWrites
+    leader_link: LeaderLink
+    data_check: DataCheck
     view: Callable[[], ClusterView | None]
     # How far caches must shrink for each of the other voters.
     cache_shares: Callable[[], list[float]]
@@ -98,5 +41,5 @@ class ClusterStatus:
     emptied: Callable[[], str | None]
     # See `forming_fields`.
     forming: Callable[[], list[tuple[str, object]]]
-    secret: _Secret
-    peers: _Peers
+    secret: SecretKeeper
+    peers: Peers
