@@ -82,14 +82,16 @@ def unlogged(
     in_maintenance: bool,
     names: Sequence[str] = (),
     values: Sequence[str] = (),
+    with_engine: Handler | None = None,
+    since: int = 0,
 ) -> ServerCommand:
-    """Return the record of a command that writes no log command and does not touch the keys."""
+    """Return the record of a command that writes no log command on keys."""
     return ServerCommand(
         handle=handle,
-        handle_with_engine=None,
+        handle_with_engine=with_engine,
         names=names,
         values=values,
         in_maintenance=in_maintenance,
         grows=False,
-        since=0,
+        since=since,
     )

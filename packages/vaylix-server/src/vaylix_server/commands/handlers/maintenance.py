@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.handlers.engine import submit_shared
-from vaylix_server.commands.spec import (
-    Records,
-    unlogged,
-)
+from vaylix_server.commands.spec import Records, unlogged
 from vaylix_server.errors import ServerError
 from vaylix_server.state.maintenance import MAINTENANCE_VERSION, SetMaintenance
 from vaylix_server.write.changes import submit_change
@@ -145,12 +141,11 @@ COMMANDS: Final[Records] = {
     vtp.MaintenanceOnFor: unlogged(_on, names=["reason"], in_maintenance=False),
     vtp.MaintenanceOff: unlogged(_off, in_maintenance=True),
     vtp.MaintenanceStatus: unlogged(_status, in_maintenance=True),
-    vtp.ClusterMaintenanceOn: replace(
-        unlogged(_cluster_on, names=["reason"], in_maintenance=True),
-        since=MAINTENANCE_VERSION,
+    vtp.ClusterMaintenanceOn: unlogged(
+        _cluster_on, names=["reason"], in_maintenance=True, since=MAINTENANCE_VERSION
     ),
     # With a data engine, too: the directory may have been used without it before.
-    vtp.ClusterMaintenanceOff: replace(
-        unlogged(_cluster_off, in_maintenance=True), since=MAINTENANCE_VERSION
+    vtp.ClusterMaintenanceOff: unlogged(
+        _cluster_off, in_maintenance=True, since=MAINTENANCE_VERSION
     ),
 }
