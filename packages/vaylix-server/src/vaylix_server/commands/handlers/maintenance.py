@@ -8,51 +8,52 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.handlers.engine import submit_shared
-from vaylix_server.commands.spec import Records, unlogged
+from vaylix_server.commands.spec import Handler, Records, unlogged
 from vaylix_server.errors import ServerError
 from vaylix_server.state.maintenance import MAINTENANCE_VERSION, SetMaintenance
 from vaylix_server.write.changes import submit_change
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
     from vaylix_server.commands.caller import Caller
 
 
+_COMPONENT: Final = "server.maintenance"
 _NOT_SHARED: Final = ErrorCode.UNSUPPORTED_COMMAND.reply(
     "not with --data-engine: servers that share a database do not share a log; send "
     "MAINTENANCE ON to each of them, or start them with --share-users",
 )
 
 
-def _on(caller: Caller, request: Request) -> Action:
+def _as_task(work: Callable[[Caller, Request], Coroutine[None, None, Reply]]) -> Handler:
+    return lambda caller, request: Start(
+        lambda answer: caller.services.tasks.start(work(caller, request), answer)
+    )
+
+
+@_as_task
+async def _on(caller: Caller, request: Request) -> Reply:
     """Refuse writes, and answer once all earlier ones are settled."""
-    services = caller.services
     reason = request.command.reason if isinstance(request.command, vtp.MaintenanceOnFor) else ""
-
-    async def begin() -> Reply:
-        problem = await services.maintenance.begin(reason)
-        if problem is not None:
-            return problem
-        why = f": {reason}" if reason else ""
-        services.log.warning(
-            "server.maintenance", f"{caller.login.actor} turned maintenance on{why}"
-        )
-        await services.tasks.wait_for_writes()
-        return vtp.Ok()
-
-    return Start(lambda answer: services.tasks.start(begin(), answer))
+    if (problem := await caller.services.maintenance.begin(reason)) is not None:
+        return problem
+    _log_on(caller, "maintenance", reason)
+    await caller.services.tasks.wait_for_writes()
+    return vtp.Ok()
 
 
-def _off(caller: Caller, _request: Request) -> Action:
-    services = caller.services
+@_as_task
+async def _off(caller: Caller, _request: Request) -> Reply:
+    if (problem := await caller.services.maintenance.end()) is not None:
+        return problem
+    caller.services.log.info(_COMPONENT, f"{caller.login.actor} turned maintenance off")
+    return vtp.Ok()
 
-    async def end() -> Reply:
-        problem = await services.maintenance.end()
-        if problem is not None:
-            return problem
-        services.log.info("server.maintenance", f"{caller.login.actor} turned maintenance off")
-        return vtp.Ok()
 
-    return Start(lambda answer: services.tasks.start(end(), answer))
+def _log_on(caller: Caller, mode: str, reason: str) -> None:
+    why = f": {reason}" if reason else ""
+    caller.services.log.warning(_COMPONENT, f"{caller.login.actor} turned {mode} on{why}")
 
 
 def _status(caller: Caller, _request: Request) -> Action:
@@ -70,45 +71,33 @@ def _status(caller: Caller, _request: Request) -> Action:
     )
 
 
-def _cluster_on(caller: Caller, request: Request) -> Action:
+@_as_task
+async def _cluster_on(caller: Caller, request: Request) -> Reply:
     """Log cluster maintenance behind all earlier writes; a repetition replaces the reason."""
     services, command = caller.services, request.command
     assert isinstance(command, vtp.ClusterMaintenanceOn)
     change = SetMaintenance(caller.login.principal, enabled=True, reason=command.reason)
-
-    async def begin() -> Reply:
-        if services.engine is not None and not await services.engine.detect_sharing():
-            return _NOT_SHARED
-        if (refusal := services.write_path.refusal()) is not None:
-            return refusal
-        with services.maintenance.announcing(change.reason):
-            # A restore has many entries, and must not be cut off in the middle.
-            await services.tasks.wait_for_writes()
-            problem = await _submit(caller, change, request)
-        if problem is not None:
-            return problem
-        why = f": {change.reason}" if change.reason else ""
-        line = f"{caller.login.actor} turned cluster maintenance on{why}"
-        services.log.warning("server.maintenance", line)
-        return vtp.Ok()
-
-    return Start(lambda answer: services.tasks.start(begin(), answer))
-
-
-def _cluster_off(caller: Caller, request: Request) -> Action:
-    services = caller.services
-    change = SetMaintenance(caller.login.principal, enabled=False, reason="")
-
-    async def end() -> Reply:
+    if services.engine is not None and not await services.engine.detect_sharing():
+        return _NOT_SHARED
+    if (refusal := services.write_path.refusal()) is not None:
+        return refusal
+    with services.maintenance.announcing(change.reason):
+        # A restore has many entries, and must not be cut off in the middle.
+        await services.tasks.wait_for_writes()
         problem = await _submit(caller, change, request)
-        if problem is not None:
-            return problem
-        services.log.info(
-            "server.maintenance", f"{caller.login.actor} turned cluster maintenance off"
-        )
-        return vtp.Ok()
+    if problem is not None:
+        return problem
+    _log_on(caller, "cluster maintenance", change.reason)
+    return vtp.Ok()
 
-    return Start(lambda answer: services.tasks.start(end(), answer))
+
+@_as_task
+async def _cluster_off(caller: Caller, request: Request) -> Reply:
+    change = SetMaintenance(caller.login.principal, enabled=False, reason="")
+    if (problem := await _submit(caller, change, request)) is not None:
+        return problem
+    caller.services.log.info(_COMPONENT, f"{caller.login.actor} turned cluster maintenance off")
+    return vtp.Ok()
 
 
 async def _submit(caller: Caller, change: SetMaintenance, request: Request) -> ErrorReply | None:
