@@ -48,7 +48,7 @@ def _close_client(caller: Caller, request: Request) -> Action:
 def _show_locks(caller: Caller, _request: Request) -> Action:
     cluster, locks = caller.services.cluster, caller.services.authenticator.locks()
     if cluster is not None:
-        locks += cluster.peer_locks()
+        locks += cluster.lockout.locks()
     return vtp.Entries(
         tuple(
             (f"{username} from {address or 'anywhere'}".encode(), b"seconds=%d" % seconds)
@@ -62,7 +62,7 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     assert isinstance(command, vtp.UnlockUser)
     count = services.authenticator.unlock(command.username)
     if services.cluster is not None:
-        count += services.cluster.unlock_peers(command.username)
+        count += services.cluster.lockout.unlock(command.username)
     name = services.authenticator.shown_name(command.username)
     services.log.info("server.security", f"{caller.login.actor} unlocked {name}")
     return vtp.CountReply(count)
