@@ -15,13 +15,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
-from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
+from vaylix_audit import NIL_REQUEST, AuditStatus
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import ErrorReply, InvalidPayload, Request, port_commands
 from vaylix_server.access import KeyCover
 from vaylix_server.audit.key_text import RECORDED_KEY_BYTES_MAX, recorded_key
 from vaylix_server.commands.actions import Action, Retry, Submit
-from vaylix_server.commands.audited import UNWRITABLE, name_of
+from vaylix_server.commands.audited import UNWRITABLE, name_of, new_template
 from vaylix_server.commands.key_changes import Result, Write, result_of, writes_of
 from vaylix_server.commands.spec import DataCommand
 from vaylix_server.commands.table import COMMANDS, record_of
@@ -177,18 +177,9 @@ class KeyAudit:
             details["key_bytes"] = str(len(key))
         if repeat is not None:
             details["repeat"] = repeat.value
-        event = AuditEvent(
-            event_type=_EVENT_TYPE,
-            timestamp_ms=0,
-            details=details,
-            opcode=opcode,
-            status=AuditStatus.OK if code is None else AuditStatus.ERROR,
-            error_code=code,
-            connection_id=caller.number,
-            peer=caller.peer,
-            username=user,
-        )
-        occurrence = EventTemplate(event), wall_ms(), request_id, latency_ms
+        status = AuditStatus.OK if code is None else AuditStatus.ERROR
+        template = new_template(caller, _EVENT_TYPE, details, user, opcode, status, code)
+        occurrence = template, wall_ms(), request_id, latency_ms
         self._trail.add(occurrence, is_admitted=result is not Result.NOT_APPLIED)
 
 
