@@ -52,17 +52,6 @@ class ReplicationLog:
     entries are replaced, which a leader never does, unless the log allows no concurrent reads.
     """
 
-    __slots__ = (
-        "_appended_count",
-        "_history",
-        "_install",
-        "_installed",
-        "_is_concurrent",
-        "_lock",
-        "_log",
-        "_released_index",
-    )
-
     def __init__(
         self,
         log: GroupLogPort,

@@ -27,13 +27,6 @@ _AVERAGE_SECONDS_MAX: Final = 0.001
 class SyncGate:
     """Counts quick syncs in a row. `quick_seconds_max` bounds a quick one."""
 
-    __slots__ = (
-        "_quick_in_a_row",
-        "_quick_seconds_max",
-        "_window",
-        "average_seconds",
-    )
-
     def __init__(
         self,
         *,
