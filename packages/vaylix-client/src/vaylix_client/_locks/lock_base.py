@@ -6,11 +6,12 @@ import os
 import socket
 from datetime import timedelta
 from math import inf
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from vaylix_client._base.arguments import lifetime_ms, to_bytes, value_bytes
 from vaylix_client._item import HOLDER_FORMAT
 from vaylix_client._locks.lease import Lease
+from vaylix_client._locks.lock_clock import TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client._locks.lock_steps import nested_error
 from vaylix_client.errors import InvalidCallError
 from vaylix_protocol import ErrorCode, RevisionGuard
@@ -19,11 +20,6 @@ from vaylix_protocol.consul_keys import TICKET_MARK
 if TYPE_CHECKING:
     from vaylix_client._base.arguments import Key, Lifetime, Value
     from vaylix_client._connection.steps import Runtime
-
-
-DEFAULT_TTL_SECONDS: Final = 15
-TTL_SECONDS_MIN: Final = 0.1
-TTL_SECONDS_MAX: Final = 1_000_000
 
 
 RunT = TypeVar("RunT")

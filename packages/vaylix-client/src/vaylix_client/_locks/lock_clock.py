@@ -6,6 +6,9 @@ import sys
 import time
 from typing import Final
 
+DEFAULT_TTL_SECONDS: Final = 15
+TTL_SECONDS_MIN: Final = 0.1
+TTL_SECONDS_MAX: Final = 1_000_000
 # Systems without CLOCK_BOOTTIME get the monotonic clock; that of macOS counts a suspend, too.
 CLOCK_ID: Final[int | None] = getattr(
     time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from vaylix_client._locks import lock_clock as clock
-from vaylix_client._locks.lock_base import TTL_SECONDS_MAX
+from vaylix_client._locks.lock_clock import TTL_SECONDS_MAX
 from vaylix_client.errors import LockLostError
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED

@@ -13,8 +13,7 @@ import click
 import msgspec
 from click.shell_completion import CompletionItem, get_completion_class
 
-from vaylix_client._connection.updates import parse_cursor
-from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
+from vaylix_client._locks.lock_clock import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client._transfer.entries import FORMATS, KINDS
 from vaylix_client.errors import InvalidCallError
 from vaylix_client.flags import LocalPath
@@ -315,6 +314,8 @@ def _parse_watch(name: str, words: Sequence[str]) -> WatchRequest:
 
 def _position(text: str) -> tuple[int, str | None]:
     """Return how many changes of an update are done, and the cursor of the update before it."""
+    from vaylix_client._connection.updates import parse_cursor  # noqa: PLC0415 - slow to load
+
     if text in {"", NEW_RESET}:
         return 0, None
     done, cursor = match.groups() if (match := _WITHIN_UPDATE.fullmatch(text)) else (0, text)
