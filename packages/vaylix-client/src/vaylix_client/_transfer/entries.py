@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -12,7 +12,7 @@ from vaylix_client.errors import configuration_error
 from vaylix_protocol import hashes
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Sequence
+    from collections.abc import Collection, Iterator, Sequence
 
     from vaylix_client.errors import ConfigurationError
 
@@ -28,6 +28,7 @@ FORMATS: Final = {
     "json": "one JSON object with a key for each field",
 }
 _SHOWN_CHARACTERS: Final = 80
+_WINDOW_BYTES: Final = 4 * 1024 * 1024
 
 
 class FormatError(ValueError):
@@ -59,7 +60,7 @@ ALL_TYPES: Final = ("--types", ",".join(KINDS))
 ONLY_STRINGS: Final = ("--types", "string")
 
 
-class Entry(msgspec.Struct, frozen=True, gc=False):
+class Entry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A key as it will be stored. `expires_at_ms` is Unix time; it and `line` are 0 for none."""
 
     key: bytes
@@ -78,8 +79,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
         return self.unread_bytes or len(self.value)
 
 
-@dataclass(kw_only=True)
-class Source:
+class Source(msgspec.Struct, kw_only=True):
     """An open source. `name` is what messages call it, and holds no password.
 
     `omissions` counts the keys that the import should have copied and has not. `remarks` counts
@@ -90,14 +90,28 @@ class Source:
     name: str
     entries: Iterable[Entry] = ()
     count: int | None = None
-    omissions: Counter[Omission] = field(default_factory=Counter)
-    remarks: Counter[str] = field(default_factory=Counter)
-    warnings: list[str] = field(default_factory=list)
+    omissions: Counter[Omission] = msgspec.field(default_factory=Counter)
+    remarks: Counter[str] = msgspec.field(default_factory=Counter)
+    warnings: list[str] = []
 
 
 def of_type(name: str) -> Omission:
     """Return the omission of a type that the user has not chosen, or that Vaylix lacks."""
     return Omission(f"left out, of type {name}", ALL_TYPES)
+
+
+def windows_of(entries: Iterable[Entry], count_max: int) -> Iterator[list[Entry]]:
+    """Yield the entries in lists that are small enough to be kept in memory."""
+    window: list[Entry] = []
+    size = 0
+    for entry in entries:
+        window.append(entry)
+        size += len(entry.value)
+        if len(window) == count_max or size >= _WINDOW_BYTES:
+            yield window
+            window, size = [], 0
+    if window:
+        yield window
 
 
 def sizes_of(entries: Sequence[Entry]) -> tuple[list[int], list[int], list[int]]:

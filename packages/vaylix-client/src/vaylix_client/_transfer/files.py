@@ -5,24 +5,24 @@ content, since an error reply or TOML is valid in some format.
 
 JSON lines are read twice instead of being kept, so memory does not grow with their number. Other
 formats are read into memory. Of several entries with one key the last counts; a temporary database
-on disk finds the others.
+on disk finds the others. That database also keeps the entries of a pipe, which is read only once.
 """
 
 from __future__ import annotations
 
 import sqlite3
 import sys
-import tempfile
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
-from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TextIO, cast
+
+import msgspec
 
 from vaylix_client._base.named_files import GZIP_ERRORS, bad_gzip, open_named
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._transfer import env_file, formats
-from vaylix_client._transfer.entries import FORMATS, Entry, FormatError, Source
+from vaylix_client._transfer.entries import FORMATS, Entry, FormatError, Source, windows_of
 from vaylix_client.errors import invalid_file, unusable_file
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_protocol.text_files import text_stream
@@ -44,7 +44,8 @@ _CHECK_THE_WRITER: Final = "check the command that wrote it"
 _TEMPORARY_REMEDY: Final = "free some space, or set TMPDIR to another directory"
 # JSON needs up to six characters for a byte.
 _LINE_CHARACTERS_MAX: Final = 6 * FRAME_BYTES_MAX
-_CHECKED_AT_ONCE: Final = 64
+# Below the 999 parameters that SQLite allows before 3.32.
+_CHECKED_AT_ONCE: Final = 512
 _INSERT: Final = "INSERT INTO keys VALUES (?)"
 _SUPERSEDED: Final = """
     SELECT keys.rowid FROM keys
@@ -78,20 +79,26 @@ def open_file(
             format_name = format_name or _format_of(path)
             text = text_stream(cast("BufferedReader", file), errors="surrogateescape")
             stack.callback(text.detach)
+            # SQLite keeps a database without a name in a private file, which it has unlinked.
+            database = stack.enter_context(closing(sqlite3.connect("")))
+            database.executescript("CREATE TABLE keys (key BLOB); CREATE TABLE copy (entries BLOB)")
+            read_again: Callable[[], Iterator[Entry]]
+            is_copied = format_name == "jsonl" and (path == "-" or not Path(path).is_file())
             if format_name == "jsonl":
-                is_pipe = path == "-" or not Path(path).is_file()
-                entries, read_again = _read_twice(text, prefix, stack, is_pipe=is_pipe)
+                entries = formats.read_lines(_lines(text), prefix)
+                read_again = (
+                    partial(_copy_in, database) if is_copied else partial(_reread, text, prefix)
+                )
             else:
                 document = _read_document(text, format_name, prefix, source)
                 entries, read_again = iter(document), document.__iter__
-            # SQLite keeps a database without a name in a private file, which it has unlinked.
-            database = stack.enter_context(closing(sqlite3.connect("")))
-            database.execute("CREATE TABLE keys (key BLOB)")
             total = 0
-            while some := list(islice(entries, _CHECKED_AT_ONCE)):
+            for some in windows_of(entries, _CHECKED_AT_ONCE):
                 # sqlite3 looks for an adapter for each `bytes`, but not for a `bytearray`.
                 keys = [bytearray(each.key) for each in some]
                 database.execute(_INSERT + ", (?)" * (len(keys) - 1), keys)
+                if is_copied:
+                    database.execute("INSERT INTO copy VALUES (?)", [msgspec.msgpack.encode(some)])
                 total += len(some)
                 advance(len(some))
             superseded = (number for (number,) in database.execute(_SUPERSEDED))
@@ -140,7 +147,7 @@ def _reported(name: str, repeat_with: Callable[[str, str], str] | None = None) -
         remedy = "split it, or convert it to JSON lines, which are read one at a time"
         raise unusable_file(f"{name} does not fit into memory", remedy) from None
     except sqlite3.Error as error:
-        raise unusable_file(f"a temporary list of the keys: {error}", _TEMPORARY_REMEDY) from error
+        raise unusable_file(f"a temporary file: {error}", _TEMPORARY_REMEDY) from error
 
 
 def _read_document(stream: TextIO, format_name: str, prefix: bytes, source: Source) -> list[Entry]:
@@ -155,22 +162,14 @@ def _read_document(stream: TextIO, format_name: str, prefix: bytes, source: Sour
     return list(formats.read_export(text, format_name, prefix, source))
 
 
-def _read_twice(
-    text: TextIO, prefix: bytes, stack: ExitStack, *, is_pipe: bool
-) -> tuple[Iterator[Entry], Callable[[], Iterable[Entry]]]:
-    """Return the entries of JSON lines, and a function that gives them again after the last."""
-    lines, kept = _lines(text), text
-    if is_pipe:
-        # Private and without a name.
-        kept = tempfile.TemporaryFile("w+", encoding="utf-8")  # noqa: SIM115
-        stack.callback(_discard, kept)
-        lines = _copied(lines, kept)
+def _reread(text: TextIO, prefix: bytes) -> Iterator[Entry]:
+    text.seek(0)
+    return formats.read_lines(_lines(text), prefix)
 
-    def read_again() -> Iterator[Entry]:
-        kept.seek(0)
-        return formats.read_lines(_lines(kept), prefix)
 
-    return formats.read_lines(lines, prefix), read_again
+def _copy_in(database: sqlite3.Connection) -> Iterator[Entry]:
+    for (data,) in database.execute("SELECT entries FROM copy ORDER BY rowid"):
+        yield from msgspec.msgpack.decode(data, type=list[Entry])
 
 
 def _lines(text: TextIO) -> Iterator[str]:
@@ -178,23 +177,6 @@ def _lines(text: TextIO) -> Iterator[str]:
         if len(line) == _LINE_CHARACTERS_MAX:
             raise FormatError(number, "the line is longer than any request can be")
         yield line
-
-
-def _copied(lines: Iterator[str], copy: TextIO) -> Iterator[str]:
-    """Yield each line, and copy it once the reader has accepted it."""
-    for line in chain(lines, [""]):
-        yield line
-        try:
-            copy.write(line) if line else copy.flush()
-        except OSError as error:
-            why = f"a temporary copy of the input: {describe_os_error(error)}"
-            raise unusable_file(why, _TEMPORARY_REMEDY) from error
-
-
-def _discard(copy: TextIO) -> None:
-    # On a full disk, closing repeats the write whose failure was reported.
-    with suppress(OSError):
-        copy.close()
 
 
 def _last_of_each_key(
