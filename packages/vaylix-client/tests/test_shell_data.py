@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from vaylix_client.shell import main
 from vaylix_client.shell._input import LINE_BYTES_MAX
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
-from vaylix_protocol import Incr
+from vaylix_protocol import Incr, Scan, ScanPage
 
 BINARY = bytes(range(256)) + b"\r\n"
 
@@ -166,6 +166,14 @@ def test_keys_shows_the_keys_of_all_pages_one_on_a_line(server):
     assert [len(page["keys"]) for page in pages] == [4096, 904]
     nothing = on(server, "keys", "none")
     assert (nothing.stdout, nothing.exit_code) == ("", 0)
+
+
+@pytest.mark.parametrize(
+    ("key", "line"), [("a\nb", r'"a\nb"'), (r'"a\nb"', r'"\"a\\nb\""'), ("é\\", "é\\")]
+)
+def test_keys_quotes_only_the_keys_of_a_page_that_need_it(server, key, line):
+    server.replies[Scan] = ScanPage(0, (b"first", key.encode(), b"last"))
+    assert on(server, "keys", "*").stdout == f"first\n{line}\nlast\n"
 
 
 def test_keys_gives_a_transaction_up_instead_of_showing_one_page(server):

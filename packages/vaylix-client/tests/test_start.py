@@ -10,7 +10,7 @@ from importlib.metadata import version
 import pytest
 
 from vaylix_client._base.version import VERSION
-from vaylix_client.testing import ToyServer
+from vaylix_client.testing import ToyServer, toy_server_thread
 
 # The shell asks for its input after the start, so that is where the collector is tried.
 PROGRAM = """
@@ -37,6 +37,16 @@ try:
 finally:
     print(*set(sys.modules) - before)
 """
+NEEDLESS = {
+    *("asyncio", "importlib.metadata", "logging", "prompt_toolkit", "sqlite3"),
+    *("difflib", "gzip", "json", "shutil", "tempfile", "tokenize"),
+    "vaylix_client._commands",
+    "vaylix_client._connection.feeds",
+    "vaylix_client._locks.lock_base",
+    "vaylix_client.blocking._client",
+    "vaylix_client.contexts",
+    "vaylix_client.reports",
+}
 
 
 def test_the_version_in_the_hello_is_that_of_the_distribution():
@@ -51,4 +61,18 @@ async def test_the_shell_loads_no_needless_modules_and_collects_garbage():
     words = set(output.split())
     assert words >= {"PONG", "collected", "vaylix_client.shell"}
     assert "leaked" not in words
-    assert not words & {"asyncio", "importlib.metadata", "logging", "prompt_toolkit", "sqlite3"}
+    assert not words & NEEDLESS
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("words", "shown", "needed"),
+    [(["get", "k"], "v", set()), (["--output=jsonl", "ping"], '{"type":"value",', {"json"})],
+)
+def test_a_single_command_loads_only_the_modules_that_it_uses(words, shown, needed):
+    with toy_server_thread() as server:
+        server.store.values = {b"k": b"v"}
+        command = [sys.executable, "-c", PROGRAM, "--url", server.url, *words]
+        output = subprocess.check_output(command, text=True, timeout=60)
+    assert output.startswith(shown)
+    assert set(output.split()) & NEEDLESS == needed

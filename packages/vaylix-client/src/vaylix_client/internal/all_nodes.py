@@ -9,13 +9,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_client._call import call_of, text_entries
-from vaylix_client.reports import NodeReply
 from vaylix_protocol import CountReply, Entries, ErrorCode, ReloadSettings, ShowLocks, UnlockUser
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
     from vaylix_client._call import Call
+    from vaylix_client.reports import NodeReply
     from vaylix_protocol import Command, Reply
 
 
@@ -53,6 +53,8 @@ def unnamed_servers(listed: Collection[str], named: Collection[str]) -> list[Nod
     No client connects there: write access to the list of an engine would then reveal the password.
     A named address may be spelled otherwise, so only a longer list shows a missing one.
     """
+    from vaylix_client.reports import NodeReply  # noqa: PLC0415 - slow to load
+
     missing = [each for each in listed if each not in named] if len(listed) > len(named) else []
     return [NodeReply(address, {}, {}, _UNNAMED) for address in missing]
 

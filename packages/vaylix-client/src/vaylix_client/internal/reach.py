@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 _END_BYTES: Final = 4096
 # Within a key or a value, the quotes would be escaped.
 _FIELD: Final = re.compile(rb'"(created_at_ms|warning)"\s*:\s*(?:(\d{1,20})|"((?:[^"\\]|\\.)+)")')
+_WITH_DUMP: Final = (
+    vtp.Backup | vtp.BackupVerify | vtp.BackupVerifyFrom | vtp.Restore | vtp.RestoreCheck
+)
 
 
 def outdated_cause(health: Mapping[str, str]) -> str:
@@ -47,7 +50,7 @@ class DumpCheck:
 
     def remarks(self, reply: vtp.Reply) -> tuple[str, str]:
         """Return the warning and the reach. Both are empty unless the command has shown a dump."""
-        if isinstance(reply, vtp.ErrorReply):
+        if isinstance(reply, vtp.ErrorReply) or not isinstance(self._command, _WITH_DUMP):
             return "", ""
         match self._command, reply:
             case vtp.Backup(), vtp.Value(data):

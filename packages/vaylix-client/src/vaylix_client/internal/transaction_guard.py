@@ -8,7 +8,7 @@ MULTI that has failed, since the commands behind it would run on their own.
 
 from __future__ import annotations
 
-from difflib import get_close_matches
+import difflib
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import Discard, Exec, Multi
@@ -70,6 +70,6 @@ class TransactionGuard:
 def _means_multi(line: str) -> bool:
     words = line[:_TYPO_LENGTH_MAX].lower().replace("#", " ").split()
     return any(
-        get_close_matches(word.strip("\"'"), ["multi"], cutoff=_TYPO_SIMILARITY)
+        difflib.get_close_matches(word.strip("\"'"), ["multi"], cutoff=_TYPO_SIMILARITY)
         for word in words[:1]
     )

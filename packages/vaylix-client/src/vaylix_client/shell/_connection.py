@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from contextlib import closing
 from dataclasses import replace
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
+from vaylix_client import blocking
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.logins import Credentials, Login, auth_of, is_logged_in
 from vaylix_client._base.secret_files import TokenFile
@@ -19,11 +21,9 @@ from vaylix_client._connection.search import Search
 from vaylix_client._connection.session import Cause
 from vaylix_client._connection.standalone import AT_ANY_SERVER
 from vaylix_client._connection.wire import is_dial_timeout, token_hint
-from vaylix_client.blocking import Client
 from vaylix_client.blocking._dial import dial, dial_leader, health_of, renewed, watch_node
 from vaylix_client.blocking._failover import fail_over
 from vaylix_client.blocking._link import RawCommand
-from vaylix_client.contexts import reads_only
 from vaylix_client.errors import (
     ClientError,
     ConnectError,
@@ -45,6 +45,7 @@ from vaylix_protocol import (
     Exec,
     Health,
     Multi,
+    NotFound,
     Ok,
     Queued,
     WhoAmI,
@@ -52,7 +53,7 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     from vaylix_client._call import Outcome
     from vaylix_client.blocking._link import SocketLink
@@ -65,7 +66,10 @@ if TYPE_CHECKING:
 _LEADER_CHECK_SECONDS: Final = 1.0
 # How the commands begin that are about the node that gets them.
 _ABOUT_ONE_NODE: Final = ("maintenance", "pause", "promote", "resume")
+# Long enough to refill a burst of the default size, which reading ahead has used up.
+_RATE_LIMIT_PAUSE_SECONDS: Final = 2.0
 _INTERRUPTED: Final = Cause.io_error("interrupted")
+_NO_RESULTS: Final = (*FAILURES, NotFound)
 _NOT_REOPENED: Final = Cause.io_error("the transaction could not be opened at another node")
 
 
@@ -114,6 +118,9 @@ class ShellConnection:
         self._has_logged_in = False
         # The commands of the open transaction, which a failover queues again.
         self._queued: list[Command] | None = None
+        # The outcomes of `read_ahead` whose lines are still to come.
+        self._ahead: deque[tuple[SocketLink, Command, Outcome]] = deque()
+        self._has_read_ahead = self._is_rate_limited = False
         self._is_default_password = not settings.has_password
         self.address = ""
         """Where the connection leads, or led."""
@@ -248,15 +255,47 @@ class ShellConnection:
                 self._note_login((user, password), Auth(user, password))
         return reply
 
+    def read_ahead(self, reads: Iterable[Command]) -> list[Reply]:
+        """Send the reads of the next lines together, unless that was done; return their results.
+
+        The results end before the first failure or missing key, which `exchange` then returns.
+        """
+        link, ahead = self._link, self._ahead
+        may_send = link.is_usable and not (ahead or self._is_rate_limited)
+        if may_send and (calls := [RawCommand(each, reads_only=True) for each in reads]):
+            outcomes = zip(calls, link.exchange_all(calls, None), strict=True)
+            ahead.extend((link, call.command, outcome) for call, outcome in outcomes)
+            self._has_read_ahead = True
+        results: list[Reply] = []
+        while ahead and ahead[0][0] is link and not isinstance(ahead[0][2], _NO_RESULTS):
+            results.append(cast("Reply", ahead.popleft()[2]))
+        return results
+
+    def _outcome_of(self, call: RawCommand) -> Outcome:
+        if self._ahead and self._ahead[0][:2] == (self._link, call.command):
+            outcome = self._ahead.popleft()[2]
+        else:
+            # No line may show an older state than the line before it.
+            self._ahead.clear()
+            (outcome,) = self._link.exchange_all([call], None)
+        is_limited = isinstance(outcome, ErrorReply) and outcome.code == ErrorCode.RATE_LIMITED.code
+        if is_limited and self._has_read_ahead and not self._is_rate_limited:
+            # The script may stay within the limit if it sends one line at a time.
+            self._is_rate_limited = True
+            self._ahead.clear()
+            time.sleep(_RATE_LIMIT_PAUSE_SECONDS)
+            return self._outcome_of(call)
+        return outcome
+
     def _exchange(self, command: Command) -> Reply:
         if self._is_left and not self._link.is_usable:
             self.open()
             self.log_in()
         if not isinstance(command, AT_ANY_SERVER):
             self._leave_standalone_server()
-        is_reading = reads_only(command)
+        is_reading = command.reads_only
         try:
-            (outcome,) = self._link.exchange_all([RawCommand(command, is_reading)], None)
+            outcome = self._outcome_of(RawCommand(command, is_reading))
             if isinstance(outcome, FAILURES):
                 outcome = self._fail_over(self._link, command, outcome)
         except KeyboardInterrupt:
@@ -319,7 +358,7 @@ class ShellConnection:
                 if not isinstance(reply, Ok if isinstance(each, Multi) else Queued):
                     new.abort(_NOT_REOPENED)
                     break
-            return new.exchange_all([RawCommand(command, reads_only(command))], None)
+            return new.exchange_all([RawCommand(command, command.reads_only)], None)
 
         failover = Failover(
             [command],
@@ -389,9 +428,9 @@ class ShellConnection:
             reply = self.exchange(command)
         return reply
 
-    def client(self) -> Client:
+    def client(self) -> blocking.Client:
         """Return a client with the present login, which follows the leader among the servers."""
-        return Client(self.client_settings())
+        return blocking.Client(self.client_settings())
 
     def client_settings(self) -> Settings:
         """Return the present server and login, with the other servers behind it."""
@@ -406,7 +445,7 @@ class ShellConnection:
             call_timeout_seconds=Settings.call_timeout_seconds,
         )
 
-    def log_in_client(self) -> Client:
+    def log_in_client(self) -> blocking.Client:
         """Connect and log in, and return `client()` in place of this connection."""
         with closing(self):
             self.open()

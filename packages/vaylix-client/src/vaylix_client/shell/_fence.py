@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, get_args
 
 import click
 
-from vaylix_client._commands.atomic import atomic_call, invalid_atomic
 from vaylix_client.errors import LockLostError
 from vaylix_protocol import AtomicPart, ErrorCode, ErrorReply, RevisionGuard
 
@@ -42,6 +41,9 @@ def exchange_fenced(
 
     Raise `LockLostError`, and `InvalidCallError` for a command that no guard can cover.
     """
+    # Imported here, so that commands without a fence start without its modules.
+    from vaylix_client._commands.atomic import atomic_call, invalid_atomic  # noqa: PLC0415
+
     if not isinstance(command, get_args(AtomicPart)):
         name = command.opcode.name
         raise invalid_atomic(f"--fenced guards single commands that name their keys, unlike {name}")

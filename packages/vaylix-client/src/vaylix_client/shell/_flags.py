@@ -6,7 +6,7 @@ TLS, "no auth", "no compression" and "no recovery" are on when flag or URL asks 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -46,8 +46,7 @@ class Flags(msgspec.Struct, frozen=True, kw_only=True):
     output: str | None = None
 
 
-@dataclass(frozen=True, kw_only=True)
-class ShellSettings:
+class ShellSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What the shell needs to know."""
 
     connections: tuple[Settings, ...]

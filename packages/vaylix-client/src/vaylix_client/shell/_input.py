@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import codecs
 import io
 import sys
+from collections import deque
+from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import click
 
-from vaylix_client._base.named_files import without_marks
 from vaylix_client.errors import invalid_file
 from vaylix_client.shell._streams import unreadable_input
 from vaylix_protocol import CommandError
@@ -98,14 +100,15 @@ class PipedInput(LineInput):
 
     def __init__(self, stream: BinaryIO, *, connects_late: bool = False) -> None:
         self.connects_late = connects_late
-        self._lines = _lines_of(stream)
+        self._batches = _batches_of(stream)
+        self._lines: deque[str] = deque()
         self._line_count = 0
 
     def read_line(self) -> str | None:
         """See `LineInput`."""
         self._line_count += 1
         try:
-            line = next(self._lines, None)
+            self._lines = self._lines or deque(next(self._batches, ()))
         except OSError as error:
             raise unreadable_input(error) from error
         except UnicodeError:
@@ -113,8 +116,9 @@ class PipedInput(LineInput):
                 "the script is damaged or incomplete UTF-16, and has stopped before line "
                 f"{self._line_count}; save the lines from there on as UTF-8, and run them"
             ) from None
-        if line is None:
+        if not self._lines:
             return None
+        line = self._lines.popleft()
         if line[1:2] == "\0":
             raise UnreadableLineError("line contains NUL characters; save the text as UTF-8")
         try:
@@ -123,7 +127,12 @@ class PipedInput(LineInput):
             raise UnreadableLineError(NOT_TEXT) from error
         if size > LINE_BYTES_MAX:
             raise UnreadableLineError(f"line is longer than {LINE_BYTES_MAX} bytes")
-        return _without_stray_cr(without_marks(line))
+        # Byte order marks begin a line where files were joined.
+        return _without_stray_cr(line.lstrip("\ufeff"))
+
+    def upcoming(self, count: int) -> Iterable[str]:
+        """Return up to `count` of the next lines, unchecked, without waiting for input."""
+        return islice(self._lines, count)
 
     def location(self, line: str) -> str:  # noqa: ARG002 - the line may hold a secret
         """See `LineInput`."""
@@ -134,19 +143,28 @@ class PipedInput(LineInput):
         return True
 
 
-def _lines_of(stream: BinaryIO) -> Iterator[str]:
-    """Yield the lines, with surrogates for invalid bytes. An overlong line lacks its end."""
+def _batches_of(stream: BinaryIO) -> Iterator[list[str]]:
+    """Yield the lines that arrive together, with surrogates for invalid bytes.
+
+    An overlong line lacks its end.
+    """
     # The standard input of a program that embeds the shell can be bytes in memory.
-    buffered = (
-        stream if hasattr(stream, "peek") else io.BufferedReader(cast("io.RawIOBase", stream))
-    )
-    with text_stream(
-        cast("io.BufferedReader", buffered), newline="\n", errors="surrogateescape"
-    ) as text:
-        while line := text.readline(LINE_BYTES_MAX + 1):
-            yield line.removesuffix("\n")
-            while len(line) > LINE_BYTES_MAX and not line.endswith("\n"):
-                line = text.readline(LINE_BYTES_MAX + 1)
+    raw = cast("io.RawIOBase", stream)
+    file = cast("io.BufferedReader", stream if hasattr(stream, "peek") else io.BufferedReader(raw))
+    line, is_cut = "", False
+    with text_stream(file) as text:
+        for part in codecs.iterdecode(iter(file.read1, b""), text.encoding, "surrogateescape"):
+            end, *others = part.split("\n")
+            line += "" if is_cut else end
+            if others:
+                if lines := [line, *others[:-1]][is_cut:]:
+                    yield lines
+                line, is_cut = others[-1], False
+            elif len(line) > LINE_BYTES_MAX:
+                yield [line]
+                line, is_cut = "", True
+    if line:
+        yield [line]
 
 
 def is_one_line(text: str) -> bool:

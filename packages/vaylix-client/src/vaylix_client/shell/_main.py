@@ -12,7 +12,6 @@ import click
 import msgspec
 
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError, unusable_file
 from vaylix_client.flags import LocalPath, tls_flags
 from vaylix_client.shell._connection import underlying_error
@@ -48,6 +47,7 @@ from vaylix_protocol.internal import notes_of, say
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from vaylix_client.contexts import Contexts
     from vaylix_client.shell._input import LineInput
 
 
@@ -214,7 +214,7 @@ def _run(flags: Flags, work: _Work) -> int:
     try:
         has_lines = work.words or work.commands or work.file is not None
         check_standard_streams(is_read=not has_lines or work.value_file == "-")
-        settings = shell_settings(flags, os.environ, read_contexts)
+        settings = shell_settings(flags, os.environ, _read_contexts)
         screen = Screen(
             sys.stdout,
             output=settings.output,
@@ -246,6 +246,12 @@ def _run(flags: Flags, work: _Work) -> int:
     except KeyboardInterrupt:
         say("vaylix-client: interrupted")
         return _INTERRUPTED
+
+
+def _read_contexts() -> Contexts:
+    from vaylix_client.contexts import read_contexts  # noqa: PLC0415 - slow to load
+
+    return read_contexts()
 
 
 @contextmanager

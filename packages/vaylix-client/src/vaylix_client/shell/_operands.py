@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client._commands.dumps import text_blocks
 from vaylix_client.errors import unusable_file
 from vaylix_client.shell._input import LINE_BYTES_MAX
 from vaylix_client.shell._streams import unreadable_input
@@ -35,6 +34,8 @@ def piped_dump(words: tuple[str, ...]) -> Iterator[bytes] | None:
 
 
 def _input_blocks() -> Iterator[bytes]:
+    from vaylix_client._commands.dumps import text_blocks  # noqa: PLC0415 - slow to load
+
     try:
         yield from text_blocks(sys.stdin.buffer, "the dump on the standard input")
     except OSError as error:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from vaylix_client._call import text_entries
 from vaylix_client.errors import ClientError
 from vaylix_client.internal.all_nodes import COMMANDS, Combined, combine, node_call, unnamed_servers
-from vaylix_client.reports import NodeReply
 from vaylix_client.shell._reports import member_addresses, server_addresses
 from vaylix_protocol import ErrorCode, ErrorReply, Health, ReloadSettings, ShowCluster
 
@@ -65,6 +64,7 @@ class OtherNodes:
                 reply, "" if failure else "a local socket reloads only its own server", ""
             )
         # Imported here, so that other commands start without its modules.
+        from vaylix_client.reports import NodeReply  # noqa: PLC0415
         from vaylix_client.shell import _node_reports as nodes  # noqa: PLC0415
 
         call, settings = node_call(command), self._settings()

@@ -5,10 +5,10 @@ from __future__ import annotations
 import io
 import json
 import re
+import shutil
 from contextlib import contextmanager, suppress
 from itertools import chain, islice
 from operator import call
-from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client.hints import remedy_for
@@ -24,7 +24,7 @@ from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
 from vaylix_protocol.internal import join_lines, listed_name, notes_of, quote, say
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from typing import TextIO
 
     from vaylix_client.errors import ClientError
@@ -55,14 +55,16 @@ class Screen:
         is_strict: bool = False,
     ) -> None:
         self._out = out
-        self._output = output or (OutputMode.TABLE if out.isatty() else OutputMode.PLAIN)
+        self._is_terminal = out.isatty()
+        self._output = output or (OutputMode.TABLE if self._is_terminal else OutputMode.PLAIN)
         self._has_only_data = output in {OutputMode.RAW, OutputMode.QUOTED}
         self._is_quiet = is_quiet or self._has_only_data or output is OutputMode.JSONL
         self.is_strict = is_strict
         self.has_json = output in {OutputMode.JSON, OutputMode.JSONL}
-        self._shows_reports = output is None and out.isatty()
+        self._shows_reports = output is None and self._is_terminal
+        self._flushes = True
         is_utf8 = output in {OutputMode.JSON, OutputMode.QUOTED}
-        if is_utf8 and isinstance(out, io.TextIOWrapper) and not out.isatty():
+        if is_utf8 and isinstance(out, io.TextIOWrapper) and not self._is_terminal:
             # Readers of these expect UTF-8, whatever the code page of the system is.
             out.reconfigure(encoding="utf-8", errors=out.errors)
 
@@ -86,19 +88,27 @@ class Screen:
 
     def show(self, reply: Reply) -> None:
         """Write a result."""
-        if isinstance(reply, Value) and self._output is OutputMode.RAW and not self._out.isatty():
+        if isinstance(reply, Value) and self._output is OutputMode.RAW and not self._is_terminal:
             self._write_bytes(reply.data)
             return
         text = format_reply(reply, self._output)
-        if isinstance(reply, Entries) and self._output is OutputMode.TABLE and self._out.isatty():
+        if isinstance(reply, Entries) and self._output is OutputMode.TABLE and self._is_terminal:
             # Values may wrap around in a narrow window, the line below the header need not.
             lines = text.split("\n")
-            lines[1] = lines[1][: get_terminal_size().columns]
+            lines[1] = lines[1][: shutil.get_terminal_size().columns]
             text = "\n".join(lines)
-        if self._out.isatty():
+        if self._is_terminal:
             # The padding of a table would wrap around in a narrow window.
             text = _PADDING.sub("", escape_controls(text, kept="\n\t"))
         self._write_text(text)
+
+    def show_all(self, replies: Iterable[Reply]) -> None:
+        """Write results with one flush."""
+        self._flushes = False
+        for reply in replies:
+            self.show(reply)
+        self._flushes = True
+        self._write_text("", end="")
 
     def show_answer(self, command: Command, reply: Reply) -> None:
         """Write the result of a command; a few have a layout of their own on a terminal."""
@@ -131,7 +141,7 @@ class Screen:
     @property
     def takes_long_values(self) -> bool:
         """Whether a text is written as it is, so that `long_value` can be used."""
-        return self._output is not OutputMode.JSONL and not self._out.isatty()
+        return self._output is not OutputMode.JSONL and not self._is_terminal
 
     @contextmanager
     def long_value(self) -> Iterator[Callable[[bytes], None]]:
@@ -162,7 +172,12 @@ class Screen:
             self.show(page)
         elif page.keys:
             form = quote if self._output is OutputMode.QUOTED else self._listed
-            self._write_text("\n".join(form(key.decode()) for key in page.keys))
+            # Any key that needs quotes makes this text need them, too.
+            joined = b"".join((b'"', *page.keys)).decode()
+            if form(joined) == joined:
+                self._write_text(b"\n".join(page.keys).decode())
+            else:
+                self._write_text("\n".join(form(key.decode()) for key in page.keys))
 
     def _listed(self, key: str) -> str:
         try:
@@ -179,7 +194,7 @@ class Screen:
         """Write why a line has no result, or what else went wrong; `reply` says it for JSONL."""
         text = without_credentials(text)
         # Scripts for 0.9 may expect an empty standard error.
-        if (self.is_strict or self._out.isatty()) and isinstance(reply, ErrorReply):
+        if (self.is_strict or self._is_terminal) and isinstance(reply, ErrorReply):
             hint = hint or ("" if "; " in text else remedy_for(reply.code, reply.message))
         if self.is_strict and hint:
             # The reason for an exit code is one line.
@@ -199,12 +214,12 @@ class Screen:
 
     def has_merged_streams(self) -> bool:
         """Whether a line on standard error would become a part of the result, as after `2>&1`."""
-        return not self._out.isatty() and shares_standard_error(self._out)
+        return not self._is_terminal and shares_standard_error(self._out)
 
     def remark(self, text: str) -> None:
         """Write a line about a result, if there is one, to standard error."""
         # Scripts for 0.9, which pipe lines into the shell, may expect an empty standard error.
-        is_wanted = self.is_strict or self._is_quiet or self._out.isatty()
+        is_wanted = self.is_strict or self._is_quiet or self._is_terminal
         if text and is_wanted and not self.has_merged_streams():
             say(text)
 
@@ -220,7 +235,8 @@ class Screen:
     def _write_text(self, text: str, *, end: str = "\n") -> None:
         try:
             self._out.write(text + end)
-            self._out.flush()
+            if self._flushes:
+                self._out.flush()
         except OSError as error:
             raise unwritable_output(error) from error
 

@@ -11,6 +11,8 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+import msgspec
+
 from vaylix_client._base.named_files import open_named
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._base.secret_files import secret_in
@@ -70,7 +72,7 @@ def run_transfer(
         replace(each, asks_highest_limits=True, asks_forwarding=writes)
         for each in settings.connections
     )
-    settings = replace(settings, connections=nodes)
+    settings = msgspec.structs.replace(settings, connections=nodes)
     with ShellConnection(settings, screen, ask).log_in_client() as client, exit_on_termination():
         if isinstance(request, ExportRequest):
             _export(client, request)

@@ -22,7 +22,6 @@ _WORD: Final = re.compile(r'[^ \t\n\r"]+')
 _QUOTED: Final = re.compile(r'"((?:[^"\\]++|\\.)*+)"', re.DOTALL)
 # As in a POSIX shell, a backslash has no meaning here.
 _SINGLE_QUOTED: Final = re.compile(r"'([^']*)'")
-_JSON: Final = json.JSONDecoder()
 # The escapes of `escape_controls`, so that each key of a listing can be given back.
 _CODE: Final = "u(?:00[0189][0-9a-f]|007f|061c|200[ef]|202[89a-e]|206[6-9])"
 _ESCAPE: Final = re.compile(rf"\\({_CODE}|.)", re.DOTALL)
@@ -33,7 +32,7 @@ _UPPER_TO_LOWER: Final = {upper: upper + 32 for upper in range(ord("A"), ord("Z"
 
 def fold(text: str) -> str:
     """Return `text` with the letters A to Z in lower case."""
-    return text.translate(_UPPER_TO_LOWER)
+    return text.lower() if text.isascii() else text.translate(_UPPER_TO_LOWER)
 
 
 def tokenize(line: str, *, is_lenient: bool = False) -> list[str]:
@@ -41,6 +40,8 @@ def tokenize(line: str, *, is_lenient: bool = False) -> list[str]:
 
     With `is_lenient`, a token may also be a JSON object or array, or stand in single quotes.
     """
+    if not (is_lenient or '"' in line):
+        return _WORD.findall(line)
     return [token for token, _ in scan_tokens(line, is_lenient=is_lenient)]
 
 
@@ -59,7 +60,7 @@ def scan_tokens(line: str, *, is_lenient: bool) -> Iterator[tuple[str, str]]:
 
 def has_unknown_escape(source: str) -> bool:
     """Whether the text would lose a backslash in double quotes."""
-    return _UNKNOWN_ESCAPE.search(source.replace("\\\\", " ")) is not None
+    return "\\" in source and _UNKNOWN_ESCAPE.search(source.replace("\\\\", " ")) is not None
 
 
 def _strict_token(line: str, position: int) -> tuple[str, int]:
@@ -82,7 +83,7 @@ def _lenient_token(line: str, position: int) -> tuple[str, int] | None:
         token, end = quoted[1], quoted.end()
     elif line[position] in "{[":
         try:
-            _, end = _JSON.raw_decode(line, position)
+            _, end = json.JSONDecoder().raw_decode(line, position)
         except (ValueError, RecursionError):
             return None
         token = line[position:end]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from difflib import get_close_matches
+import difflib
 from typing import Final
 
 from vaylix_protocol.grammar._lexer import fold
@@ -74,13 +74,15 @@ def suggestion(line: str) -> str:
         seconds = {keywords[1] for keywords in family if len(keywords) > 1}
         if len(words) == 1 or words[1] in seconds:
             return ""
-        meant = [f"{root} {word}" for word in get_close_matches(words[1], seconds, n=1)]
+        meant = [f"{root} {word}" for word in difflib.get_close_matches(words[1], seconds, n=1)]
     elif root in _REMARKS:
         return _REMARKS[root]
     elif root in _HABITS:
         meant = [_HABITS[root]]
     else:
-        near = get_close_matches(root, {*(spec.keywords[0] for spec in COMMANDS), *REDIS_FORMS})
+        near = difflib.get_close_matches(
+            root, {*(spec.keywords[0] for spec in COMMANDS), *REDIS_FORMS}
+        )
         # Swapped letters are the likeliest mistake.
         meant = sorted(near, key=lambda word: sorted(word) != sorted(root))
     return f'did you mean "{meant[0]}"?' if meant else ""

@@ -6,8 +6,9 @@ meant something else, it is refused. No refusal quotes the line, which may hold 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from vaylix_protocol import commands as c
 from vaylix_protocol._replies import ErrorReply
@@ -40,8 +41,7 @@ _CANDIDATES_MAX: Final = 16
 _WITH_REASON: Final = (c.MaintenanceOn, c.MaintenanceOnFor, c.ClusterMaintenanceOn)
 
 
-@dataclass(frozen=True, slots=True)
-class IfNotExists:
+class IfNotExists(msgspec.Struct, frozen=True):
     """`create user` or `create role`, followed by `if not exists`.
 
     The server gets the plain `command`. The client accepts the refusal that the name is taken.
@@ -95,7 +95,7 @@ def typed_tokens(line: str) -> list[str]:
 
 def _parse(tokens: Tokens) -> ParsedCommand | IfNotExists:
     count = len(IF_NOT_EXISTS)
-    if tuple(map(fold, (*tokens[:1], *tokens[-count:]))) == ("create", *IF_NOT_EXISTS):
+    if tokens and fold(tokens[0]) == "create" and (*map(fold, tokens[-count:]),) == IF_NOT_EXISTS:
         command = parse_tokens(tokens[:-count])
         assert isinstance(command, c.CreateUser | c.CreateRole)
         return IfNotExists(command)
@@ -103,7 +103,7 @@ def _parse(tokens: Tokens) -> ParsedCommand | IfNotExists:
 
 
 def _check_quotes(line: str, *, is_lenient: bool) -> None:
-    if not any(mark in line for mark in "'{["):
+    if not ("'" in line or "{" in line or "[" in line):
         return
     for token, source in scan_tokens(line, is_lenient=True):
         is_quoted = len(source) > 1 and source[0] == source[-1] == "'"
