@@ -39,7 +39,7 @@ finally:
 """
 NEEDLESS = {
     *("asyncio", "importlib.metadata", "logging", "prompt_toolkit", "sqlite3"),
-    *("difflib", "gzip", "json", "shutil", "tempfile", "tokenize"),
+    *("difflib", "hashlib", "json", "shutil", "ssl", "tempfile", "tokenize"),
     "vaylix_client._commands",
     "vaylix_client._connection.feeds",
     "vaylix_client._locks.lock_base",
