@@ -153,7 +153,7 @@ def test_recorded_documents_are_read(recorded: RecordedDocument) -> None:
     assert document.entries == entries_of(recorded)
     assert document.header.source_sequence == recorded.source_sequence
     recorded_at = document.header.created_at_ms
-    assert check_document(document, recorded_at) == recorded.restore_check["value"]
+    assert check_document(document, recorded_at).live_count == recorded.restore_check["value"]
     report = verify_document(data, recorded_at, (DATA / recorded.manifest).read_bytes())
     assert dict(report.pairs()) == recorded.verify_from | {"time_ms": str(recorded_at)}
     assert list(dict(report.pairs()))[:4] == ["status", "entries", "entry_count", "sha256"]
@@ -187,9 +187,9 @@ def test_recorded_restores_and_checks(case: RestoreCase) -> None:
     assert not keyspace.is_being_restored
     assert (code, count) == (case.restore.code, case.restore.count)
     if code is None:
-        assert check_document(parse_document(data), NOW) == count
+        assert check_document(parse_document(data), NOW).live_count == count
     else:
-        assert outcome(lambda: check_document(parse_document(data), NOW)) == code
+        assert outcome(lambda: check_document(parse_document(data), NOW).live_count) == code
     is_stricter = case.name in CHECKED_MORE_STRICTLY
     assert is_stricter == (case.restore_check.ok and not case.restore.ok)
 
@@ -238,7 +238,7 @@ def test_check_and_verify_decode_the_values_that_a_restore_would_write() -> None
         check_document(document, 49)
     with pytest.raises(BackupFormatError):
         verify_document(text.encode(), 49)
-    assert check_document(document, 50) == 0
+    assert check_document(document, 50).live_count == 0
     assert verify_document(text.encode(), 50).entry_count == 1
 
 
@@ -249,7 +249,7 @@ def test_limits_hold_for_every_entry_that_a_restore_would_write() -> None:
     )
     document = parse_document(text.encode())
     at_the_bound = EntryLimits(key_bytes_max=2, value_bytes_max=3)
-    assert check_document(document, 49, at_the_bound) == 2
+    assert check_document(document, 49, at_the_bound).live_count == 2
     for limits, now_ms, fault in (
         (EntryLimits(1, 3), 49, "entry 0: key 'ab': the key has 2 bytes, 1 are allowed"),
         (EntryLimits(2, 2), 49, "entry 0: key 'ab': the value has 3 bytes, 2 are allowed"),
@@ -262,7 +262,7 @@ def test_limits_hold_for_every_entry_that_a_restore_would_write() -> None:
         with pytest.raises(BackupFormatError):
             restore_batches(document, now_ms=now_ms, restore_id=bytes(16), limits=limits)
     expired = BackupDocument(document.header, [BackupEntry(b"abc", b"", 50, 1)], {})
-    assert check_document(expired, 50, at_the_bound) == 0
+    assert check_document(expired, 50, at_the_bound).live_count == 0
     with pytest.raises(BackupFormatError):
         check_document(expired, 49, at_the_bound)
 

@@ -76,7 +76,7 @@ def test_a_dump_that_changes_after_its_check_gives_no_commit(tmp_path):
     directory = BackupDirectory(tmp_path, vfs=RealVfs())
     write(tmp_path, b"a" * 100_000, 12)
     dump = directory.read_in_blocks("a", 0, LIMITS)
-    assert len(list(dump.entries())) == 12
+    assert sum(map(len, dump.chunks())) == 12
     write(tmp_path, b"b" * 100_000, 12)
     with pytest.raises(BackupVerificationError, match="changed while it was read"):
         list(dump.batches(bytes(16)))

@@ -180,7 +180,7 @@ def test_a_small_document_is_one_batch(keyspace: Keyspace) -> None:
     )
     batches = list(restore_batches(document, now_ms=NOW, restore_id=ID))
     assert batches == [[BEGIN, chunk((b"a", b"1", 0, 0)), c.RestoreCommit(ID, 1)]]
-    assert apply(keyspace, *batches[0])[-1] == 1 == check_document(document, NOW)
+    assert apply(keyspace, *batches[0])[-1] == 1 == check_document(document, NOW).live_count
     assert list(restore_batches(document_of(), now_ms=NOW, restore_id=ID)) == [
         [BEGIN, c.RestoreCommit(ID, 0)]
     ]

@@ -65,10 +65,10 @@ class Restore:
             return CommandFailure(FailureCode.NO_SUCH_RESTORE)
         self._gives_up_at_ms = now_ms + RESTORE_IDLE_MS_MAX
         self.chunk_count += 1
-        for row in chunk.entries:
-            key, value, version, expires_at_ms = row[:4]
-            if not 0 < expires_at_ms <= self._begun_at_ms:
-                entry = make_entry(value, version or 1, expires_at_ms, self._revision, *row[4:])
-                self.table.put(key, entry)
-                self.entry_count += 1
+        put, revision, begun_at_ms = self.table.put, self._revision, self._begun_at_ms
+        live = [row for row in chunk.entries if not 0 < row[3] <= begun_at_ms]
+        for row in live:
+            kind = row[4] if len(row) > 4 else 0  # noqa: PLR2004 - a row of a typed chunk
+            put(row[0], make_entry(row[1], row[2] or 1, row[3], revision, kind))
+        self.entry_count += len(live)
         return Answer.OK

@@ -245,11 +245,13 @@ class DocumentWriter:
             return b""
         assert self._last_key is None or self._last_key < entries[0].key
         self._last_key = entries[-1].key
-        chunk = encode_entries(entries)
-        self._checksum.add(chunk)
-        if self.entry_count:
-            chunk = b"," + chunk
-        self.entry_count += len(entries)
+        return self.feed_text(encode_entries(entries), len(entries))
+
+    def feed_text(self, text: bytes, entry_count: int) -> bytes:
+        """Do as `feed`, for entries that are encoded already. Other threads run meanwhile."""
+        self._checksum.add(text)
+        chunk = b"," + text if self.entry_count else text
+        self.entry_count += entry_count
         return self._count(chunk)
 
     def end(self) -> bytes:

@@ -33,7 +33,7 @@ from vaylix_storage.errors import (
     BackupVerificationError,
     ForeignBackupError,
 )
-from vaylix_storage.logical_backup._checked_dump import CHANGED, CheckedDump
+from vaylix_storage.logical_backup._checked_dump import CheckedDump
 from vaylix_storage.logical_backup._document import DUMP_HEAD, sidecar_of
 from vaylix_storage.logical_backup._parser import describe, parse_document, verify_document
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
@@ -229,25 +229,26 @@ class BackupDirectory:
         if size <= _DECODED_BYTES:
             return None
         sidecar = self._read_sidecar(path, text)
-        digests: list[str] = []
+        digest, hashed_bytes = sha256(), 0
 
         def blocks() -> Iterator[bytes]:
-            digest = sha256()
+            nonlocal hashed_bytes
             with self._opened(path) as file:
                 for offset in range(0, file.size(), _BLOCK_BYTES):
-                    digest.update(block := file.read_at(offset, _BLOCK_BYTES))
+                    block = file.read_at(offset, _BLOCK_BYTES)
+                    # Only the first reading needs the digest.
+                    if offset == hashed_bytes:
+                        digest.update(block)
+                        hashed_bytes += _BLOCK_BYTES
                     yield block
-            digests.append(digest.hexdigest())
-            if digests[-1] != digests[0]:
-                raise BackupVerificationError(CHANGED, path=path)
 
         with _naming(path):
             if (dump := CheckedDump.of_blocks(blocks, now_ms, limits, cut_off)) is None:
                 return None
             if sidecar is not None:
-                actual = sidecar_of(dump.header, dump.entry_count, size, digests[0])
+                actual = sidecar_of(dump.header, dump.tally.entry_count, size, digest.hexdigest())
                 Sidecar.parse(sidecar).verify(actual)
-        return dump, digests[0]
+        return dump, digest.hexdigest()
 
     def _read_dump(self, path: Path) -> bytes:
         data = self._read(path)

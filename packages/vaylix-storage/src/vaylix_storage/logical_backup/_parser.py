@@ -155,8 +155,47 @@ def parse_document(data: bytes) -> BackupDocument:
     return _read_entries(header, values, stated)
 
 
-def check_document(document: BackupDocument, now_ms: int, limits: EntryLimits | None = None) -> int:
-    """Return how many entries a restore at `now_ms` would write.
+class Tally:
+    """Checks entries against limits, and counts them. Entries that have expired pass unchecked."""
+
+    def __init__(self, now_ms: int, limits: EntryLimits | None) -> None:
+        self.now_ms = now_ms
+        self._limits = limits
+        self.entry_count = self.live_count = 0
+        # Of the live entries: how many are no strings, and the bytes of keys and values.
+        self.typed_count = self.content_bytes = 0
+
+    def add(self, entries: list[BackupEntry]) -> None:
+        """Count the next entries. Raises BackupFormatError."""
+        live, limits = live_entries(entries, self.now_ms), self._limits
+        keys, values = [len(each.key) for each in live], [len(each.value) for each in live]
+        typed = [each for each in live if type(each) is TypedBackupEntry]
+        if limits is not None and live:
+            # A string has no fault but its size.
+            fit = max(keys) <= limits.key_bytes_max and max(values) <= limits.value_bytes_max
+            for entry in typed if fit else live:
+                if (fault := limits.fault_of(entry)) is not None:
+                    index = self.entry_count + entries.index(entry)
+                    raise BackupFormatError(f"entry {index}: {fault}")
+        self.entry_count += len(entries)
+        self.live_count += len(live)
+        self.typed_count += len(typed)
+        self.content_bytes += sum(keys) + sum(values)
+
+
+def live_entries(entries: list[BackupEntry], now_ms: int) -> list[BackupEntry]:
+    """Return the entries that have not expired."""
+    return [each for each in entries if each.expires_at_ms is None or each.is_live(now_ms)]
+
+
+def chunks_of(document: BackupDocument) -> Iterator[list[BackupEntry]]:
+    """Yield the entries, some hundred at a time."""
+    for start in range(0, len(document.entries), _CHUNK_ENTRIES):
+        yield document.entries[start : start + _CHUNK_ENTRIES]
+
+
+def check_document(document: BackupDocument, now_ms: int, limits: EntryLimits | None = None) -> Tally:
+    """Count the entries that a restore at `now_ms` would write.
 
     These are the entries that have not expired. An entry is counted even if a later one has the
     same key. Raises BackupFormatError when the value of one of them is not base64, or when one
@@ -165,12 +204,10 @@ def check_document(document: BackupDocument, now_ms: int, limits: EntryLimits | 
     for index, reason in document.bad_values.items():
         if document.entries[index].is_live(now_ms):
             raise BackupFormatError(reason)
-    if limits is not None:
-        for index, entry in enumerate(document.entries):
-            fault = limits.fault_of(entry)
-            if fault is not None and entry.is_live(now_ms):
-                raise BackupFormatError(f"entry {index}: {fault}")
-    return sum(entry.is_live(now_ms) for entry in document.entries)
+    tally = Tally(now_ms, limits)
+    for chunk in chunks_of(document):
+        tally.add(chunk)
+    return tally
 
 
 def verify_document(
@@ -195,7 +232,7 @@ def verify_document(
             Sidecar.parse(sidecar).verify(describe(data, header, len(values)))
         document = _read_entries(header, values, stated)
     return VerifyReport(
-        check_document(document, now_ms, limits),
+        check_document(document, now_ms, limits).live_count,
         len(document.entries),
         sha256(data).hexdigest(),
         document.header.warning or None,
@@ -233,14 +270,14 @@ def _read_written(data: bytes) -> BackupDocument | None:
             entries += chunk
     except NotCanonicalError:
         return None
-    return BackupDocument(reader.header, entries, {}, reader.has_checksum)
+    return BackupDocument(reader.header, entries, {}, reader.stated_checksum is not None)
 
 
 class CanonicalReader:
     """Reads a document block by block; the first block must hold the header.
 
     Raises NotCanonicalError, also for an entry whose text is longer than `entry_bytes_max`.
-    `has_checksum` is known after the last chunk.
+    `stated_checksum` is known after the last chunk.
     """
 
     def __init__(self, blocks: Iterator[bytes], entry_bytes_max: int) -> None:
@@ -248,19 +285,36 @@ class CanonicalReader:
         if (head := _WRITTEN_HEAD.match(first)) is None:
             raise NotCanonicalError
         self.header = _written_header(head)
-        self.has_checksum = False
+        self.stated_checksum: str | None = None
         self._blocks = chain([first[head.end() :]], blocks)
         self._entry_bytes_max = entry_bytes_max
-        self._checksum = ContentChecksum(self.header)
 
     def chunks(self) -> Iterator[list[BackupEntry]]:
         """Yield the entries; at their end, raise BackupVerificationError for a wrong checksum."""
+        checksum = ContentChecksum(self.header)
+        for text in self._texts():
+            checksum.add(memoryview(text)[1:-1])
+            read = _decode(text)
+            numbers = [each.version for each in read]
+            numbers += [each.expires_at_ms for each in read if each.expires_at_ms]
+            if not read or _ENCODER.encode(read) != text or max(numbers) > U64_MAX:
+                raise NotCanonicalError
+            yield _entries_of(read)
+        if self.stated_checksum is not None:
+            checksum.require(self.stated_checksum)
+
+    def unchecked_chunks(self) -> Iterator[list[BackupEntry]]:
+        """Yield the entries of bytes that `chunks` has accepted before."""
+        return (_entries_of(_decode(text)) for text in self._texts())
+
+    def _texts(self) -> Iterator[bytes]:
+        """Yield JSON arrays of the next entries."""
         pending = bytearray()
         for block in self._blocks:
             searched = max(len(pending) - len(_BORDER), 0)
             pending += block
             if (border := pending.rfind(_BORDER, searched)) >= 0:
-                yield self._read(pending[: border + 1])
+                yield b"[%b]" % pending[: border + 1]
                 del pending[: border + 2]
             elif len(pending) > self._entry_bytes_max:
                 raise NotCanonicalError
@@ -270,14 +324,8 @@ class CanonicalReader:
         if tail is None:
             raise NotCanonicalError if rest.endswith(b"}") else CutOffError
         if tail.start():
-            yield self._read(rest[: tail.start()])
-        if tail[1] is not None:
-            self._checksum.require(tail[1].decode())
-            self.has_checksum = True
-
-    def _read(self, text: bytearray) -> list[BackupEntry]:
-        self._checksum.add(memoryview(text))
-        return _read_written_chunk(b"[" + text + b"]")
+            yield b"[%b]" % rest[: tail.start()]
+        self.stated_checksum = tail[1].decode() if tail[1] else None
 
 
 def _written_header(head: re.Match[bytes]) -> BackupHeader:
@@ -296,24 +344,20 @@ def _written_header(head: re.Match[bytes]) -> BackupHeader:
     return header
 
 
-def _read_written_chunk(chunk: bytes) -> list[BackupEntry]:
+def _decode(text: bytes) -> list[_ReadEntry]:
     try:
-        read = _DECODER.decode(chunk)
+        return _DECODER.decode(text)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         raise NotCanonicalError from None
-    if not read or _ENCODER.encode(read) != chunk:
-        raise NotCanonicalError
-    entries = [
+
+
+def _entries_of(read: list[_ReadEntry]) -> list[BackupEntry]:
+    return [
         BackupEntry(entry.key.encode(), entry.value_base64, entry.expires_at_ms, entry.version)
         if entry.value_base64 is not None and not entry.kind and entry.typed_value_base64 is None
         else _typed_entry(entry)
         for entry in read
     ]
-    numbers = [entry.version for entry in read]
-    numbers += [entry.expires_at_ms for entry in read if entry.expires_at_ms is not None]
-    if max(numbers) > U64_MAX:
-        raise NotCanonicalError
-    return entries
 
 
 def _typed_entry(read: _ReadEntry) -> BackupEntry:
@@ -380,8 +424,8 @@ def _read_entries(
             # The more exact error. With a checksum, expired entries have to be intact, too.
             raise BackupFormatError(next(iter(document.bad_values.values())))
         checksum = ContentChecksum(header)
-        for start in range(0, len(values), _CHUNK_ENTRIES):
-            checksum.add(encode_entries(document.entries[start : start + _CHUNK_ENTRIES]))
+        for chunk in chunks_of(document):
+            checksum.add(encode_entries(chunk))
         checksum.require(stated)
     return document
 

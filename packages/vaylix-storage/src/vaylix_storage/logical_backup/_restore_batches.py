@@ -5,7 +5,7 @@ A *document*, or *dump*, is the JSON text of a backup, with one *entry* for each
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.commands import (
     Command,
@@ -16,7 +16,8 @@ from vaylix_storage.commands import (
 )
 from vaylix_storage.errors import EntryTooLargeError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
-from vaylix_storage.logical_backup._parser import check_document
+from vaylix_storage.logical_backup._document import TypedBackupEntry
+from vaylix_storage.logical_backup._parser import check_document, chunks_of, live_entries
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -29,8 +30,6 @@ CHUNK_ENTRIES_MAX: Final = 2048
 CHUNK_BYTES: Final = 1024 * 1024
 # Bytes of a payload beside the only entry of its chunk, with a margin for what servers add.
 _OVERHEAD_BYTES: Final = 64 * 1024
-
-_Item: TypeAlias = tuple[bytes, bytes, int, int, int]
 
 
 def restore_batches(
@@ -57,11 +56,11 @@ def restore_batches(
                 f"a key and value of {len(entry.key) + len(entry.value)} bytes do not fit into an "
                 "entry of the log"
             )
-    return batches_of(document.entries, now_ms, restore_id)
+    return batches_of(chunks_of(document), now_ms, restore_id)
 
 
 def batches_of(
-    entries: Iterable[BackupEntry], now_ms: int, restore_id: bytes
+    entries: Iterable[list[BackupEntry]], now_ms: int, restore_id: bytes
 ) -> Iterator[list[Command]]:
     """Yield the batches of `restore_batches`, for entries that have been checked."""
     commands: list[Command] = [RestoreBegin(restore_id)]
@@ -70,27 +69,28 @@ def batches_of(
         if chunk_count:
             yield commands
             commands = []
-        if any(item[4] for item in chunk):
-            commands.append(RestoreTypedChunk(restore_id, tuple(chunk)))
+        if TypedBackupEntry in map(type, chunk):
+            typed = [(e.key, e.value, e.version, e.expires_at_ms or 0, e.kind) for e in chunk]
+            commands.append(RestoreTypedChunk(restore_id, tuple(typed)))
         else:
             # Every release can apply this one.
-            commands.append(RestoreChunk(restore_id, tuple([item[:4] for item in chunk])))
+            rows = [(e.key, e.value, e.version, e.expires_at_ms or 0) for e in chunk]
+            commands.append(RestoreChunk(restore_id, tuple(rows)))
         chunk_count += 1
     commands.append(RestoreCommit(restore_id, chunk_count))
     yield commands
 
 
-def _chunks(entries: Iterable[BackupEntry], now_ms: int) -> Iterator[list[_Item]]:
-    items: list[_Item] = []
+def _chunks(entries: Iterable[list[BackupEntry]], now_ms: int) -> Iterator[list[BackupEntry]]:
+    chunk: list[BackupEntry] = []
     chunk_bytes = 0
-    for entry in entries:
-        if not entry.is_live(now_ms):
-            continue
-        item_bytes = len(entry.key) + len(entry.value)
-        if items and (len(items) >= CHUNK_ENTRIES_MAX or chunk_bytes + item_bytes > CHUNK_BYTES):
-            yield items
-            items, chunk_bytes = [], 0
-        items.append((entry.key, entry.value, entry.version, entry.expires_at_ms or 0, entry.kind))
-        chunk_bytes += item_bytes
-    if items:
-        yield items
+    for some in entries:
+        for entry in live_entries(some, now_ms):
+            size = len(entry.key) + len(entry.value)
+            if chunk and (len(chunk) >= CHUNK_ENTRIES_MAX or chunk_bytes + size > CHUNK_BYTES):
+                yield chunk
+                chunk, chunk_bytes = [], 0
+            chunk.append(entry)
+            chunk_bytes += size
+    if chunk:
+        yield chunk

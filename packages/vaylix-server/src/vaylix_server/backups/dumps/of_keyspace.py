@@ -15,15 +15,11 @@ import msgspec
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.reply_error import ReplyError
 from vaylix_storage.internal import with_revision
-from vaylix_storage.logical_backup import (
-    BackupHeader,
-    DocumentWriter,
-    SortedIterator,
-    backup_chunks,
-)
+from vaylix_storage.logical_backup import BackupHeader, DocumentWriter, SortedIterator
+from vaylix_storage.logical_backup.internal import encode_entries
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
 
     from vaylix_server.backups.dumps.ends import Client, Dump
@@ -37,6 +33,8 @@ if TYPE_CHECKING:
 # The reasons that an election ends.
 _PASSING: Final = ("election_in_progress", "awaiting_leader", "catching_up")
 _POLL_SECONDS: Final = 0.05
+# So much text goes to a thread at once.
+_CHUNK_BYTES: Final = 512 * 1024
 TO_FORCE: Final = "to dump the keys that it has, run MAINTENANCE ON at this node, then BACKUP TO"
 
 
@@ -111,7 +109,7 @@ class KeyspaceSource:
             entries.close()
             raise
         lock = None if outlasts_lock else self.iteration_lock
-        return _KeyspaceDump(writer, key_count, entries, backup_chunks(writer, entries), lock)
+        return _KeyspaceDump(writer, key_count, entries, lock)
 
     def _header(self, now_ms: int) -> BackupHeader:
         machine = self.machine
@@ -130,14 +128,36 @@ class _KeyspaceDump:
     writer: DocumentWriter
     key_count: int
     entries: SortedIterator
-    chunks: Iterator[bytes]
     held_lock: IterationLock | None
+    # Encodes the next chunk, while threads hash and write the one before. None after the last.
+    encoding: asyncio.Task[tuple[bytes, int]] | None = None
 
     async def next_chunk(self) -> bytes | None:
-        await asyncio.sleep(0)
-        if self.held_lock is not None:
-            self.held_lock.check(self.writer.header.source_sequence)
-        return next(self.chunks, None)
+        if not self.writer.byte_count:
+            self.encoding = asyncio.create_task(self._encode())
+            return self.writer.begin()
+        if self.encoding is None:
+            return None
+        text, entry_count = await self.encoding
+        self.encoding = asyncio.create_task(self._encode()) if entry_count else None
+        if not entry_count:
+            return self.writer.end()
+        return await asyncio.to_thread(self.writer.feed_text, text, entry_count)
+
+    async def _encode(self) -> tuple[bytes, int]:
+        texts: list[bytes] = []
+        entry_count = 0
+        while sum(map(len, texts)) < _CHUNK_BYTES and (entries := self.entries.step()):
+            texts.append(encode_entries(entries))
+            entry_count += len(entries)
+            await asyncio.sleep(0)
+            if self.held_lock is not None:
+                self.held_lock.check(self.writer.header.source_sequence)
+        return b",".join(texts), entry_count
 
     def close(self) -> None:
+        # This also keeps asyncio from logging an error that nobody has awaited.
+        if self.encoding is not None:
+            self.encoding.cancel()
+        self.encoding = None
         self.entries.close()

@@ -108,13 +108,13 @@ class Restorer:
         Raises BackupFileError if its disk does not suffice, or that of another voter.
         """
         # The new keyspace is built beside the live one.
-        refusal = await self.refuse_memory(dump.content_bytes, dump.live_count)
+        refusal = await self.refuse_memory(dump.tally.content_bytes, dump.tally.live_count)
         if refusal is not None:
             return refusal
         history_bytes = 0
         if self._history_bytes is not None and self._write_path.failure is None:
             history_bytes = await self._write_path.between_batches(self._history_bytes)
-        log_bytes = dump.content_bytes + _LOGGED_ENTRY_BYTES * dump.live_count
+        log_bytes = dump.tally.content_bytes + _LOGGED_ENTRY_BYTES * dump.tally.live_count
         await asyncio.to_thread(self._space.require_restore, log_bytes, history_bytes)
         for name, disk_bytes in self._voter_disk_bytes().items():
             if disk_bytes < log_bytes:
