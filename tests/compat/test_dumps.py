@@ -11,8 +11,7 @@ from compat.record import export, git
 from compat.test_rolling_upgrade import RELEASES
 from vaylix_protocol import hashes
 from vaylix_storage import Store
-from vaylix_storage.logical_backup import BackupHeader, DocumentWriter
-from vaylix_storage.logical_backup._document import TypedBackupEntry
+from vaylix_storage.logical_backup import BackupEntry, BackupHeader, DocumentWriter
 
 PROGRAM = """
 import sys
@@ -37,7 +36,7 @@ def test_a_release_reads_a_dump_with_a_checksum(commit: str, tmp_path: Path) -> 
         store.set(b"k", b"v")
         store.backup(tmp_path / "dump")
     writer = DocumentWriter(BackupHeader(created_at_ms=0, source_sequence=0))
-    entry = TypedBackupEntry(b"h", hashes.encode_hash({b"a": b"1"}), None, 1, hashes.KIND)
+    entry = BackupEntry(b"h", hashes.encode_hash({b"a": b"1"}), None, 1, hashes.KIND)
     (tmp_path / "typed").write_bytes(writer.begin() + writer.feed([entry]) + writer.end())
     assert b'],"content_sha256":"' in (tmp_path / "dump").read_bytes()
     export(commit, tmp_path / "release", "packages/vaylix-storage/src/*")

@@ -10,7 +10,7 @@ from vaylix_node.internal.system.listening import BACKLOG, bind_dual_stack, clos
 from vaylix_server.connections.tls_stream import TlsStream
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
-from vaylix_server.system.platform import is_listening
+from vaylix_server.system.platform import is_listening, is_readable
 
 # Connections that are accepted and no sessions yet. They take reserved file descriptors.
 ACCEPTS_AHEAD_MAX = 24
@@ -42,7 +42,7 @@ class _Acceptor:
         self._is_scheduled = False
         if self.server is None or not self.server.is_serving():
             return
-        for bound in self.server.sockets:
+        for bound in filter(is_readable, self.server.sockets):
             # It ends when none waits. The loop meets any other error itself, and handles it.
             with (
                 suppress(OSError),

@@ -10,7 +10,6 @@ A value beyond 256 KiB weighs by its size in the keyspace when its command is ac
 
 from __future__ import annotations
 
-import select
 import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -19,7 +18,12 @@ from vaylix_node.internal.system.platform import enable_keepalive, set_option
 from vaylix_protocol import Request
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX
-from vaylix_server.system.platform import has_peer_finished, has_unsent_bytes, is_disconnected
+from vaylix_server.system.platform import (
+    has_peer_finished,
+    has_unsent_bytes,
+    is_disconnected,
+    is_readable,
+)
 from vaylix_server.wire_protocols import Answer
 from vaylix_server.write.run_cursor import cursor_of
 from vaylix_storage import commands as log
@@ -116,11 +120,7 @@ def presence_of(transport: asyncio.Transport) -> Presence:
 def has_input(transport: asyncio.Transport) -> bool:
     """Return whether the kernel holds input that has not been read."""
     sock = None if transport.is_closing() else transport.get_extra_info("socket")
-    if sock is None:
-        return False
-    poll = select.poll()
-    poll.register(sock.fileno(), select.POLLIN)
-    return bool(poll.poll(0))
+    return sock is not None and is_readable(sock)
 
 
 def may_lose_replies(transport: asyncio.Transport) -> bool:
@@ -128,22 +128,31 @@ def may_lose_replies(transport: asyncio.Transport) -> bool:
 
     Input to a closed socket makes the kernel reset the connection, and drop what it has not sent.
     """
-    sock = transport.get_extra_info("socket")
-    if sock is None or presence_of(transport) is Presence.GONE:
+    if (sock := transport.get_extra_info("socket")) is None or transport.is_closing():
         return False
+    is_waiting = bool(transport.get_write_buffer_size())
     with suppress(OSError):
-        if has_unsent_bytes(sock):
-            return True
-    return bool(transport.get_write_buffer_size())
+        is_waiting = is_waiting or has_unsent_bytes(sock)
+    return is_waiting and presence_of(transport) is not Presence.GONE
 
 
 def tune(transport: asyncio.Transport) -> None:
-    """Send small frames at once, and read in chunks that the stock event loop is quick with."""
+    """Send small frames at once, probe an idle client, and `limit_reads`."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-        set_option(sock, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        enable_keepalive(sock, KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS)
-        set_option(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+        # The stand-in that uvloop gives would make such an object for each option.
+        sock = socket.socket(sock.family, sock.type, sock.proto, sock.fileno())
+        try:
+            set_option(sock, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            enable_keepalive(sock, KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS)
+            set_option(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+        finally:
+            sock.detach()
+    limit_reads(transport)
+
+
+def limit_reads(transport: asyncio.Transport) -> None:
+    """Read in chunks that the stock event loop is quick with."""
     if hasattr(transport, "max_size"):
         transport.max_size = STOCK_READ_BYTES_MAX
 

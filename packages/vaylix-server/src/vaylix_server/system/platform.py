@@ -47,6 +47,11 @@ def is_listening(sock: socket.socket) -> bool:
         return error.errno == errno.ENOPROTOOPT
 
 
+def is_readable(sock: socket.socket) -> bool:
+    """Return whether input waits, or a connection at a listening socket."""
+    return _poll(sock, select.POLLIN)
+
+
 def has_peer_finished(sock: socket.socket) -> bool:
     """Return whether the peer sends no more, even if earlier input is still unread."""
     return _poll(sock, getattr(select, "POLLRDHUP", select.POLLHUP))

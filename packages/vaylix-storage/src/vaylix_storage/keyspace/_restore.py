@@ -68,7 +68,7 @@ class Restore:
         put, revision, begun_at_ms = self.table.put, self._revision, self._begun_at_ms
         live = [row for row in chunk.entries if not 0 < row[3] <= begun_at_ms]
         for row in live:
-            kind = row[4] if len(row) > 4 else 0  # noqa: PLR2004 - a row of a typed chunk
+            kind = row[4] if len(row) > 4 else 0
             put(row[0], make_entry(row[1], row[2] or 1, row[3], revision, kind))
         self.entry_count += len(live)
         return Answer.OK

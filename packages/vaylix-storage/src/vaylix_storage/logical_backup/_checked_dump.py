@@ -57,12 +57,12 @@ class CheckedDump:
     @classmethod
     def of_blocks(
         cls,
-        blocks: Callable[[], Iterator[bytes]],
+        blocks: Callable[[bool], Iterator[bytes]],
         now_ms: int,
         limits: EntryLimits,
         cut_off: type[BackupError] = BackupVerificationError,
     ) -> CheckedDump | None:
-        """Check a dump in bounded memory; `chunks` calls `blocks` again, and fails if one differs.
+        """Check a dump in bounded memory. `blocks` is told whether this is the first reading.
 
         Returns None for a layout that only `parse_document` reads. Raises BackupFormatError,
         BackupVerificationError for a wrong checksum, and `cut_off` for a dump that lacks its end.
@@ -73,12 +73,12 @@ class CheckedDump:
         tags: list[bytes] = []
 
         def first_blocks() -> Iterator[bytes]:
-            for block in blocks():
+            for block in blocks(True):  # noqa: FBT003
                 tags.append(tag_of(block))
                 yield block
 
         def same_blocks() -> Iterator[bytes]:
-            for block, tag in zip_longest(blocks(), tags):
+            for block, tag in zip_longest(blocks(False), tags):  # noqa: FBT003
                 if block is None or tag_of(block) != tag:
                     raise BackupVerificationError(_CHANGED)
                 yield block
@@ -101,14 +101,7 @@ class CheckedDump:
 
     def report(self, sha256: str) -> VerifyReport:
         """Return the answer to VERIFY."""
-        return VerifyReport(
-            self.tally.live_count,
-            self.tally.entry_count,
-            sha256,
-            self.header.warning or None,
-            self.has_checksum,
-            self.header.created_at_ms,
-        )
+        return self.tally.report(self.header, sha256, has_checksum=self.has_checksum)
 
     def batches(self, restore_id: bytes) -> Iterator[list[Command]]:
         """Yield the batches of `restore_batches`; each step may read blocks."""

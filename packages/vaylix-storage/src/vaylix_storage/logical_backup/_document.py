@@ -46,21 +46,12 @@ class BackupEntry(msgspec.Struct, frozen=True, gc=False):
     value: bytes
     expires_at_ms: int | None
     version: int
-
-    @property
-    def kind(self) -> int:
-        """The number of the value's data type, as in `commands.SetTyped`; 0 is a string."""
-        return 0
+    # The number of the value's data type, as in `commands.SetTyped`; 0 is a string.
+    kind: int = 0
 
     def is_live(self, now_ms: int) -> bool:
         """Return whether the key has not expired at `now_ms`, so that a restore would write it."""
         return self.expires_at_ms is None or self.expires_at_ms > now_ms
-
-
-class TypedBackupEntry(BackupEntry, frozen=True):
-    """An entry that is no string."""
-
-    kind: int = 1
 
 
 class EntryLimits(msgspec.Struct, frozen=True):
@@ -145,7 +136,7 @@ def encode_entries(entries: Sequence[BackupEntry]) -> bytes:
             _TypedWireEntry(
                 entry.key.decode(), entry.kind, entry.value, entry.expires_at_ms, entry.version
             )
-            if type(entry) is TypedBackupEntry
+            if entry.kind
             else WireEntry(entry.key.decode(), entry.value, entry.expires_at_ms, entry.version)
             for entry in entries
         ]
@@ -241,14 +232,15 @@ class DocumentWriter:
 
         Raises BackupEncodingError for a key that is not UTF-8, which JSON cannot hold.
         """
-        if not entries:
-            return b""
-        assert self._last_key is None or self._last_key < entries[0].key
-        self._last_key = entries[-1].key
+        if entries:
+            assert self._last_key is None or self._last_key < entries[0].key
+            self._last_key = entries[-1].key
         return self.feed_text(encode_entries(entries), len(entries))
 
     def feed_text(self, text: bytes, entry_count: int) -> bytes:
         """Do as `feed`, for entries that are encoded already. Other threads run meanwhile."""
+        if not entry_count:
+            return b""
         self._checksum.add(text)
         chunk = b"," + text if self.entry_count else text
         self.entry_count += entry_count

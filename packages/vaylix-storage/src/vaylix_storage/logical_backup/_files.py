@@ -229,17 +229,13 @@ class BackupDirectory:
         if size <= _DECODED_BYTES:
             return None
         sidecar = self._read_sidecar(path, text)
-        digest, hashed_bytes = sha256(), 0
+        digest = sha256()
 
-        def blocks() -> Iterator[bytes]:
-            nonlocal hashed_bytes
+        def blocks(is_first: bool) -> Iterator[bytes]:  # noqa: FBT001
             with self._opened(path) as file:
                 for offset in range(0, file.size(), _BLOCK_BYTES):
                     block = file.read_at(offset, _BLOCK_BYTES)
-                    # Only the first reading needs the digest.
-                    if offset == hashed_bytes:
-                        digest.update(block)
-                        hashed_bytes += _BLOCK_BYTES
+                    digest.update(block if is_first else b"")
                     yield block
 
         with _naming(path):

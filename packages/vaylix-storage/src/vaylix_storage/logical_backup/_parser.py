@@ -38,7 +38,6 @@ from vaylix_storage.logical_backup._document import (
     BackupHeader,
     ContentChecksum,
     EntryLimits,
-    TypedBackupEntry,
     encode_entries,
     sidecar_of,
 )
@@ -169,7 +168,7 @@ class Tally:
         """Count the next entries. Raises BackupFormatError."""
         live, limits = live_entries(entries, self.now_ms), self._limits
         keys, values = [len(each.key) for each in live], [len(each.value) for each in live]
-        typed = [each for each in live if type(each) is TypedBackupEntry]
+        typed = [each for each in live if each.kind]
         if limits is not None and live:
             # A string has no fault but its size.
             fit = max(keys) <= limits.key_bytes_max and max(values) <= limits.value_bytes_max
@@ -181,6 +180,11 @@ class Tally:
         self.live_count += len(live)
         self.typed_count += len(typed)
         self.content_bytes += sum(keys) + sum(values)
+
+    def report(self, header: BackupHeader, digest: str, *, has_checksum: bool) -> VerifyReport:
+        """Return the answer to VERIFY."""
+        counts, warning = (self.live_count, self.entry_count), header.warning or None
+        return VerifyReport(*counts, digest, warning, has_checksum, header.created_at_ms)
 
 
 def live_entries(entries: list[BackupEntry], now_ms: int) -> list[BackupEntry]:
@@ -194,7 +198,9 @@ def chunks_of(document: BackupDocument) -> Iterator[list[BackupEntry]]:
         yield document.entries[start : start + _CHUNK_ENTRIES]
 
 
-def check_document(document: BackupDocument, now_ms: int, limits: EntryLimits | None = None) -> Tally:
+def check_document(
+    document: BackupDocument, now_ms: int, limits: EntryLimits | None = None
+) -> Tally:
     """Count the entries that a restore at `now_ms` would write.
 
     These are the entries that have not expired. An entry is counted even if a later one has the
@@ -221,24 +227,17 @@ def verify_document(
     Raises BackupVerificationError for a fault of the whole document, such as a wrong checksum, and
     BackupFormatError for an invalid entry.
     """
-    written = _read_written(data)
-    if written is not None:
-        document = written
+    if (document := _read_written(data)) is not None:
         if sidecar is not None:
-            Sidecar.parse(sidecar).verify(describe(data, written.header, len(written.entries)))
+            Sidecar.parse(sidecar).verify(describe(data, document.header, len(document.entries)))
     else:
         header, values, stated = _read_header_to_verify(data)
         if sidecar is not None:
             Sidecar.parse(sidecar).verify(describe(data, header, len(values)))
         document = _read_entries(header, values, stated)
-    return VerifyReport(
-        check_document(document, now_ms, limits).live_count,
-        len(document.entries),
-        sha256(data).hexdigest(),
-        document.header.warning or None,
-        document.has_checksum or sidecar is not None,
-        document.header.created_at_ms,
-    )
+    tally = check_document(document, now_ms, limits)
+    has_checksum = document.has_checksum or sidecar is not None
+    return tally.report(document.header, sha256(data).hexdigest(), has_checksum=has_checksum)
 
 
 def describe(data: bytes, header: BackupHeader, entry_count: int) -> Sidecar:
@@ -263,11 +262,9 @@ def _read_written(data: bytes) -> BackupDocument | None:
         return None
     starts = range(head.end(), len(data), _CHUNK_BYTES)
     blocks = chain([head[0]], (data[at : at + _CHUNK_BYTES] for at in starts))
-    entries: list[BackupEntry] = []
     try:
         reader = CanonicalReader(blocks, len(data))
-        for chunk in reader.chunks():
-            entries += chunk
+        entries = list(chain.from_iterable(reader.chunks()))
     except NotCanonicalError:
         return None
     return BackupDocument(reader.header, entries, {}, reader.stated_checksum is not None)
@@ -364,7 +361,7 @@ def _typed_entry(read: _ReadEntry) -> BackupEntry:
     value = read.typed_value_base64
     if value is None or not read.kind or read.value_base64 is not None:
         raise NotCanonicalError
-    return TypedBackupEntry(read.key.encode(), value, read.expires_at_ms, read.version, read.kind)
+    return BackupEntry(read.key.encode(), value, read.expires_at_ms, read.version, read.kind)
 
 
 # Everything else
@@ -446,7 +443,7 @@ def _read_entry(fields: Fields, version: int, document: BackupDocument, what: st
     fields.require_once(("kind", name))
     if not (kind := fields.number("kind", KIND_MAX)):
         raise JsonError("field `kind` is out of range")
-    return TypedBackupEntry(key, value or b"", expires_at_ms, fields.number("version"), kind)
+    return BackupEntry(key, value or b"", expires_at_ms, fields.number("version"), kind)
 
 
 def _decode_base64(text: str) -> bytes | None:

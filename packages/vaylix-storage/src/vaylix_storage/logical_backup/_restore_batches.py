@@ -16,7 +16,6 @@ from vaylix_storage.commands import (
 )
 from vaylix_storage.errors import EntryTooLargeError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
-from vaylix_storage.logical_backup._document import TypedBackupEntry
 from vaylix_storage.logical_backup._parser import check_document, chunks_of, live_entries
 
 if TYPE_CHECKING:
@@ -69,7 +68,7 @@ def batches_of(
         if chunk_count:
             yield commands
             commands = []
-        if TypedBackupEntry in map(type, chunk):
+        if [entry for entry in chunk if entry.kind]:
             typed = [(e.key, e.value, e.version, e.expires_at_ms or 0, e.kind) for e in chunk]
             commands.append(RestoreTypedChunk(restore_id, tuple(typed)))
         else:

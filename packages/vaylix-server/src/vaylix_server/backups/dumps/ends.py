@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from vaylix_protocol import ErrorCode, error_reply
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
     from contextlib import AbstractAsyncContextManager
 
     from vaylix_protocol import ErrorReply, Reply
@@ -51,18 +53,29 @@ def authorize_again(client: Client, permission: Permission) -> ErrorReply | None
     return None if client.login.rights.permits_globally(permission) else client.login.denial()
 
 
-class Dump(Protocol):
+@dataclass(slots=True)
+class Dump:
     """The document of all keys at one moment, which is encoded as it is read."""
 
     writer: DocumentWriter
     # At least the number of its keys; 0 if that is not known.
     key_count: int
+    # Returns the next entries, encoded, and their number; None at the end.
+    next_text: Callable[[], Awaitable[tuple[bytes, int] | None]]
+    # Releases the entries.
+    close: Callable[[], None]
+    has_ended: bool = False
 
     async def next_chunk(self) -> bytes | None:
         """Return the next bytes, None at the end. Other tasks run meanwhile."""
-
-    def close(self) -> None:
-        """Release the entries."""
+        if not self.writer.byte_count:
+            return self.writer.begin()
+        if self.has_ended:
+            return None
+        if (text := await self.next_text()) is not None:
+            return await asyncio.to_thread(self.writer.feed_text, *text)
+        self.has_ended = True
+        return self.writer.end()
 
 
 class DumpSource(Protocol):

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.backups.dumps.ends import Dump
 from vaylix_server.write.reply_error import ReplyError
 from vaylix_storage.internal import with_revision
 from vaylix_storage.logical_backup import BackupHeader, DocumentWriter, SortedIterator
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
 
-    from vaylix_server.backups.dumps.ends import Client, Dump
+    from vaylix_server.backups.dumps.ends import Client
     from vaylix_server.limits.maintenance import Maintenance
     from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import StateMachine
@@ -100,16 +102,17 @@ class KeyspaceSource:
         keyspace, now_ms = self.machine.keyspace, self.write_path.read_time_ms()
         writer, key_count = DocumentWriter(self._header(now_ms)), keyspace.table.entry_count
         entries = SortedIterator(keyspace.begin_iteration(), now_ms)
+        check = partial(self.iteration_lock.check, writer.header.source_sequence)
         try:
             while entries.is_sorting:
                 entries.step()
                 await asyncio.sleep(0)
-                self.iteration_lock.check(writer.header.source_sequence)
+                check()
         except BaseException:
             entries.close()
             raise
-        lock = None if outlasts_lock else self.iteration_lock
-        return _KeyspaceDump(writer, key_count, entries, lock)
+        encoder = _Encoder(entries, (lambda: None) if outlasts_lock else check)
+        return Dump(writer, key_count, encoder.next_text, encoder.close)
 
     def _header(self, now_ms: int) -> BackupHeader:
         machine = self.machine
@@ -124,40 +127,31 @@ class KeyspaceSource:
 
 
 @dataclass(slots=True)
-class _KeyspaceDump:
-    writer: DocumentWriter
-    key_count: int
+class _Encoder:
+    """Encodes one chunk ahead, so that threads hash and write the one before meanwhile."""
+
     entries: SortedIterator
-    held_lock: IterationLock | None
-    # Encodes the next chunk, while threads hash and write the one before. None after the last.
-    encoding: asyncio.Task[tuple[bytes, int]] | None = None
+    check: Callable[[], None]
+    ahead: asyncio.Task[tuple[bytes, int] | None] | None = None
 
-    async def next_chunk(self) -> bytes | None:
-        if not self.writer.byte_count:
-            self.encoding = asyncio.create_task(self._encode())
-            return self.writer.begin()
-        if self.encoding is None:
-            return None
-        text, entry_count = await self.encoding
-        self.encoding = asyncio.create_task(self._encode()) if entry_count else None
-        if not entry_count:
-            return self.writer.end()
-        return await asyncio.to_thread(self.writer.feed_text, text, entry_count)
+    async def next_text(self) -> tuple[bytes, int] | None:
+        text = await (self.ahead or self._encode())
+        self.ahead = asyncio.create_task(self._encode())
+        return text
 
-    async def _encode(self) -> tuple[bytes, int]:
+    async def _encode(self) -> tuple[bytes, int] | None:
         texts: list[bytes] = []
         entry_count = 0
         while sum(map(len, texts)) < _CHUNK_BYTES and (entries := self.entries.step()):
             texts.append(encode_entries(entries))
             entry_count += len(entries)
             await asyncio.sleep(0)
-            if self.held_lock is not None:
-                self.held_lock.check(self.writer.header.source_sequence)
-        return b",".join(texts), entry_count
+            self.check()
+        return (b",".join(texts), entry_count) if texts else None
 
     def close(self) -> None:
-        # This also keeps asyncio from logging an error that nobody has awaited.
-        if self.encoding is not None:
-            self.encoding.cancel()
-        self.encoding = None
+        if self.ahead is not None:
+            # This also keeps asyncio from logging an error that nobody has awaited.
+            self.ahead.cancel()
+            self.ahead = None
         self.entries.close()
