@@ -14,6 +14,7 @@ from vaylix_storage.logical_backup import (
     BackupHeader,
     DocumentWriter,
     EntryLimits,
+    _document,
 )
 
 LIMITS = EntryLimits(100, 100_000)
@@ -83,6 +84,48 @@ def test_a_dump_that_changes_after_its_check_gives_no_commit(tmp_path):
     os.truncate(tmp_path / "a", 1_500_000)
     with pytest.raises(BackupFormatError, match="no proper end"):
         directory.read_in_blocks("a", 0, LIMITS)
+
+
+@pytest.mark.parametrize("change", ["a value", "shorter", "longer"])
+def test_no_entry_of_a_block_that_has_changed_after_the_check_is_read(tmp_path, change):
+    write(tmp_path, bytes(3000), 500)
+    dump = BackupDirectory(tmp_path, vfs=RealVfs()).read_in_blocks("a", 0, LIMITS)
+    data = (tmp_path / "a").read_bytes()
+    changed = {
+        "a value": data.replace(b'"250","value_base64":"A', b'"250","value_base64":"B'),
+        "shorter": data[: 16 * 64 * 1024],
+        "longer": data + b" " * 100_000,
+    }
+    (tmp_path / "a").write_bytes(changed[change])
+    values = set()
+    with pytest.raises(BackupVerificationError, match="changed while it was read"):  # noqa: PT012
+        for chunk in dump.chunks():
+            values.update(entry.value for entry in chunk)
+    assert values == {bytes(3000)}
+
+
+def test_a_restore_computes_the_checksum_once(tmp_path, monkeypatch):
+    size_bytes, hashed = write(tmp_path, bytes(3000), 500).byte_len, []
+    add = _document.ContentChecksum.add
+    monkeypatch.setattr(
+        _document.ContentChecksum, "add", lambda *of: hashed.append(len(of[1])) or add(*of)
+    )
+    dump = BackupDirectory(tmp_path, vfs=RealVfs()).read_in_blocks("a", 0, LIMITS)
+    assert list(dump.batches(bytes(16)))
+    assert 0.99 * size_bytes < sum(hashed) <= size_bytes
+
+
+def test_the_first_live_entry_beyond_a_limit_is_named_by_its_place_in_the_dump(tmp_path):
+    entries = [BackupEntry(b"%03d" % number, bytes(3000), None, 1) for number in range(500)]
+    entries[299] = BackupEntry(b"299", bytes(3001), 7, 1)
+    entries[300] = BackupEntry(b"300", bytes(3001), 8, 1)
+    writer = DocumentWriter(BackupHeader(created_at_ms=1, source_sequence=1))
+    directory, limits = BackupDirectory(tmp_path, vfs=RealVfs()), EntryLimits(3, 3000)
+    directory.write("a", writer, [writer.begin(), writer.feed(entries), writer.end()])
+    for verify in (directory.verify, directory.verify_in_blocks):
+        with pytest.raises(BackupFormatError, match="entry 300: key '300'"):
+            verify("a", 7, limits)
+        assert verify("a", 8, limits).entries == 498
 
 
 def test_a_dump_that_may_not_be_read_is_named_with_a_remedy(tmp_path):

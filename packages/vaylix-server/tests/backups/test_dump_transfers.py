@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from contextlib import asynccontextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
@@ -15,6 +16,7 @@ from vaylix_protocol import CountReply, DumpDownload, DumpUpload, Ok
 from vaylix_server.backups.dumps import transfers
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage.logical_backup import _document
 
 KEYS = 30
 PASSWORD = "a long Password 1"
@@ -185,3 +187,29 @@ async def test_an_upload_needs_what_the_command_that_uses_it_needs(tmp_path):
         reference = await upload(client, await download(client))
         assert (await client.ask(vtp.Restore(reference))).code == "SRV-033"
         assert await client.ask(vtp.RestoreCheck(reference)) == CountReply(KEYS)
+
+
+async def test_the_loop_hashes_no_entry_of_a_dump(tmp_path, monkeypatch):
+    add, hashed_on_loop = _document.ContentChecksum.add, []
+
+    def noting(checksum, text):
+        if threading.current_thread() is loop_thread:
+            hashed_on_loop.append(len(text))
+        add(checksum, text)
+
+    loop_thread = threading.current_thread()
+    monkeypatch.setattr(_document.ContentChecksum, "add", noting)
+    async with filled(tmp_path) as (_, client):
+        assert len(await download(client)) > 2 * transfers.PART_BYTES
+    assert sum(hashed_on_loop) < 200
+
+
+async def test_a_paused_download_encodes_only_one_chunk_ahead(tmp_path, monkeypatch):
+    wire_entry, encoded = _document.WireEntry, []
+    monkeypatch.setattr(_document, "WireEntry", lambda *of: encoded.append(1) or wire_entry(*of))
+    async with filled(tmp_path) as (_, client):
+        sent_count = int(dict((await client.ask(DumpDownload(0))).pairs)[b"keys"])
+        for _ in range(KEYS):
+            await client.ask(vtp.Ping())
+        # A chunk has two steps of four such values.
+        assert sent_count < len(encoded) <= sent_count + 8 < KEYS

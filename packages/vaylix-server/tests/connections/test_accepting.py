@@ -38,3 +38,24 @@ def test_waiting_connections_are_accepted_in_batches_of_a_bounded_size():
         counts = uvloop.run(count_in_each_turn(stack))
     most = max(b - a for a, b in pairwise(counts))
     assert ACCEPTS_AHEAD_MAX <= most <= ACCEPTS_AHEAD_MAX + 1
+
+
+def test_a_single_connection_costs_no_further_attempt_to_accept(monkeypatch):
+    async def duplicates_for_one_client():
+        made, duplicates, duplicate = asyncio.Event(), [], socket.fromfd
+
+        class Session(asyncio.Protocol):
+            def connection_made(self, transport):
+                transport.close()
+                made.set()
+
+        listener = await vaylix_transports()[0].listen("127.0.0.1", 0, Session)
+        await listener.start_accepting()
+        monkeypatch.setattr(socket, "fromfd", lambda *of: duplicates.append(of) or duplicate(*of))
+        with socket.create_connection(("127.0.0.1", int(listener.address.rpartition(":")[2]))):
+            await made.wait()
+        listener.stop_accepting()
+        await listener.wait_closed()
+        return duplicates
+
+    assert uvloop.run(duplicates_for_one_client()) == []

@@ -35,6 +35,7 @@ from vaylix_protocol import (
     Value,
 )
 from vaylix_server.app.server import Server, compose
+from vaylix_server.connections import flow_control
 from vaylix_server.connections.outbox import WAITING_MAX
 from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
@@ -721,3 +722,11 @@ async def test_files_that_a_link_swaps_are_loaded(files, tmp_path, monkeypatch):
         while "files changed" not in running.output.getvalue():
             await asyncio.sleep(0.05)
         assert await served_serial(running) != serial
+
+
+async def test_the_options_of_a_socket_are_set_once(files: Files, monkeypatch) -> None:
+    tuned = []
+    monkeypatch.setattr(flow_control, "enable_keepalive", lambda *given: tuned.append(given))
+    async with serve(files.settings()) as running:
+        await running.connect()
+        assert len(tuned) == 1
