@@ -311,7 +311,7 @@ class CanonicalReader:
             searched = max(len(pending) - len(_BORDER), 0)
             pending += block
             if (border := pending.rfind(_BORDER, searched)) >= 0:
-                yield b"[%b]" % pending[: border + 1]
+                yield b"[" + pending[: border + 1] + b"]"
                 del pending[: border + 2]
             elif len(pending) > self._entry_bytes_max:
                 raise NotCanonicalError
@@ -321,7 +321,7 @@ class CanonicalReader:
         if tail is None:
             raise NotCanonicalError if rest.endswith(b"}") else CutOffError
         if tail.start():
-            yield b"[%b]" % rest[: tail.start()]
+            yield b"[" + rest[: tail.start()] + b"]"
         self.stated_checksum = tail[1].decode() if tail[1] else None
 
 
