@@ -132,7 +132,7 @@ class SegmentCipher:
         header = start + _U32.pack(crc32(_OFFSET.pack(offset) + start, self._salt_crc))
         additional = _ADDITIONAL.pack(offset, previous_tag, header)
         sealed = self._aead.encrypt(number.to_bytes(12, "big"), body, additional)
-        return b"".join((header, sealed, padding_of(sealed_bytes)))
+        return header + sealed + padding_of(sealed_bytes)
 
     def parse_frame_header(self, data: bytes, offset: int) -> FrameHeader | None:
         """Return the header of a frame at `offset`, or None when its CRC does not match."""
