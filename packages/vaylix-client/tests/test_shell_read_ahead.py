@@ -13,7 +13,7 @@ from vaylix_client.shell._input import PipedInput
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._screen import Screen
 from vaylix_client.testing import Fault, toy_server_thread
-from vaylix_protocol import ErrorCode, Exists, Get, MGet, Set
+from vaylix_protocol import ErrorCode, Exists, Get, MGet, Read, ReadPrefix, Set
 
 # So many that the lines behind them are read ahead.
 READS = "".join(f"get k{number}\n" for number in range(300))
@@ -63,6 +63,13 @@ def test_a_strict_script_stops_at_its_first_refusal(server, line, exit_code):
     assert (ended.exit_code, ended.stdout) == (exit_code, ANSWERS + "1\n")
     assert ended.stderr.startswith("line 302: ")
     assert not any(isinstance(each, Set) for each in server.received)
+
+
+def test_a_read_of_a_prefix_is_not_taken_for_a_read_of_two_keys(server):
+    piped(server, f"{READS}get k1\nread --prefix k1\n")
+    assert [each for each in server.received if isinstance(each, Read | ReadPrefix)] == [
+        ReadPrefix(b"k1")
+    ]
 
 
 def test_a_lost_connection_ends_a_script_at_its_line(server):

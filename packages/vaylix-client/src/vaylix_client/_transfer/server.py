@@ -43,6 +43,7 @@ _REQUEST_OVERHEAD_BYTES: Final = 64
 _ENTRY_OVERHEAD_BYTES: Final = 48
 _SCAN_KEYS: Final = 4096
 # So many changes fit the default limits. A refused batch is split.
+_NOT_WRITTEN: Final = vtp.Bool(value=False)
 _CHANGES_MAX: Final = 64
 
 
@@ -99,11 +100,12 @@ class Server:
             yield from reply.items
 
     def write(
-        self, entries: Sequence[Entry], *, overwrites: bool
+        self, entries: Sequence[Entry], *, overwrites: bool, is_blind: bool
     ) -> Iterator[tuple[Sequence[Entry], bool]]:
         """Yield each batch of the entries, and whether it was written.
 
-        Unless it `overwrites`, a batch is not written if one of its keys exists.
+        Unless it `overwrites`, a batch is not written if one of its keys exists. With `is_blind`,
+        the keys were not read and may need no write, so a refused batch is no error.
         """
 
         def command_of(batch: Sequence[Entry]) -> vtp.Command:
@@ -121,12 +123,12 @@ class Server:
             ]
             return vtp.Atomic(tuple(guards), (*strings, *singles))
 
-        batches = list(self._batches(entries))
-        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key):
+        batches, refusal = list(self._batches(entries)), _NOT_WRITTEN if is_blind else None
+        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key, refusal):
             if isinstance(reply, vtp.AtomicResult):
                 yield batch, reply.succeeded
             else:
-                yield batch, reply != vtp.Bool(value=False)
+                yield batch, reply != _NOT_WRITTEN
 
     def commit(self, changes: Mapping[Entry, vtp.Atomic]) -> Iterator[Entry]:
         """Send the small, guarded changes of entries in batches; yield those that were not made."""
@@ -219,10 +221,12 @@ class Server:
         batches: Sequence[Sequence[T]],
         command_of: Callable[[Sequence[T]], vtp.Command],
         key_of: Callable[[T], bytes],
+        refusal: vtp.Reply | None = None,
     ) -> Iterator[tuple[Sequence[T], vtp.Reply]]:
         """Yield each batch with its reply, in order. A refused batch is sent again in halves.
 
         That adapts to unknown limits and large values, and finds the key to name in an error.
+        If `refusal` is given, a refused batch gets that reply instead.
         """
         for start in range(0, len(batches), _PIPELINE_REQUESTS):
             some = batches[start : start + _PIPELINE_REQUESTS]
@@ -231,6 +235,9 @@ class Server:
                 try:
                     yield batch, self._settled(outcome, lambda: command_of(batch))  # noqa: B023
                 except (QuotaExceededError, PermissionDeniedError, InvalidCallError) as error:
+                    if refusal is not None:
+                        yield batch, refusal
+                        continue
                     if len(batch) == 1:
                         error.hint = f"this concerns the key {shown_key(key_of(batch[0]))}"
                         raise
