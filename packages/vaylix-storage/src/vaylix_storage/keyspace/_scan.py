@@ -38,6 +38,8 @@ VISITS_MAX: Final = 4096
 _VISIT_SHIFT: Final = 8
 # To list eight keys, and to filter or sort them, takes as long as one visit.
 _SORT_SHIFT: Final = 3
+# At worst, to search 64 bytes takes as long as to list a key.
+_SEARCH_SHIFT: Final = 6
 # Keys of one position come on one page. Only names made for it share one in such numbers: then the
 # rest of them is left out.
 _SAME_POSITION_VISITS_MAX: Final = 2 * VISITS_MAX
@@ -112,7 +114,7 @@ class _Page:
         """Visit whole shards from the position `start` on; return where to go on within them."""
         keys, searched_bytes = self._glob.candidates(listed)
         self._listed_count += len(listed)
-        self.visits += (len(listed) - len(keys) + (searched_bytes >> _VISIT_SHIFT)) >> _SORT_SHIFT
+        self.visits += (len(listed) - len(keys) + (searched_bytes >> _SEARCH_SHIFT)) >> _SORT_SHIFT
         if not keys or (not start and self._add_all(keys)):
             return None
         ordered, cost = _ordered(keys, start)
