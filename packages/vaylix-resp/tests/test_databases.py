@@ -162,6 +162,19 @@ async def test_a_follower_flushes_database_0_with_and_without_others(tmp_path):
             client.writer.close()
 
 
+@pytest.mark.parametrize("database", [0, 1])
+async def test_only_a_page_with_an_escape_is_mapped_key_by_key(tmp_path, monkeypatch, database):
+    mapped = []
+    monkeypatch.setattr(_keyspace, "client_key", lambda key: mapped.append(key) or client_key(key))
+    names = sorted(b"k%d" % number for number in range(50))
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all("SELECT 2", "SET other 1", ["SELECT", database], mset("k", 50))
+        assert (sorted(await client.ask("KEYS *")), mapped) == (names, [])
+        await client.ask(["SET", JAVA, 1])
+        assert sorted(await client.ask("KEYS *")) == [*names, JAVA]
+
+
 async def test_the_rate_limit_counts_a_command_of_many_pages_once(tmp_path, monkeypatch):
     monkeypatch.setattr(_keyspace, "PAGE_KEYS_MAX", 10)
     async with serve_resp(tmp_path, requests_per_second=1, request_burst=6) as server:

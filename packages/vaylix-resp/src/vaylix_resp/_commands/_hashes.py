@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 # These bound the time of one HSCAN. The work is bytes of field names times bytes of the pattern.
 _SCAN_FIELDS_MAX: Final = 2048
 _SCAN_WORK_MAX: Final = 32 * 1024 * 1024
+# Of an iteration without COUNT. Each call copies the hash, so a fixed page would be quadratic.
+_SCAN_CALLS: Final = 32
 
 
 def _field(entries: Entries, arguments: Sequence[bytes]) -> bytes | None:
@@ -129,6 +131,7 @@ def scan(entries: Entries, arguments: Sequence[bytes]) -> Value:
     cursor, fields = parse_cursor(arguments[2]), entries.hash(arguments[1]).fields
     # As in Redis, the options are not checked for a missing key.
     text, wanted, has_values = _scan_options(arguments[3:] if fields.size else ())
+    wanted = min(wanted or max(10, fields.count() // _SCAN_CALLS), _SCAN_FIELDS_MAX)
     pattern, visited, work = checked_pattern(text), 0, 0
     found: list[Value] = []
     while visited < wanted:
@@ -148,8 +151,8 @@ def scan(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 
 def _scan_options(words: Sequence[bytes]) -> tuple[bytes, int, bool]:
-    """Return the pattern, how many fields to visit, and whether the reply has their values."""
-    text, wanted, has_values = b"*", 10, True
+    """Return the pattern, the COUNT or 0, and whether the reply has values."""
+    text, wanted, has_values = b"*", 0, True
     rest = iter(words)
     for word in rest:
         option = word.upper()
@@ -160,4 +163,4 @@ def _scan_options(words: Sequence[bytes]) -> tuple[bytes, int, bool]:
             text = operand
         elif operand is None or (wanted := parse_integer(operand)) < 1:
             raise Error("ERR syntax error")
-    return text, min(wanted, _SCAN_FIELDS_MAX), has_values
+    return text, wanted, has_values

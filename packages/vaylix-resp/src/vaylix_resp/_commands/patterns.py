@@ -40,12 +40,9 @@ class Pattern:
         first, *others = segments
         middle = [b"(?>.*?%b)" % segment for segment in others[:-1] if segment]
         last = b".*" + others[-1] if others else b""
-        self._expression = re.compile(b"".join([first, *middle, last]), re.DOTALL)
+        # True for a key that matches as a whole. As no method, it costs a page no call in Python.
+        self.matches = re.compile(b"".join([first, *middle, last]), re.DOTALL).fullmatch
         self.size = len(text)
-
-    def matches(self, key: bytes) -> bool:
-        """Return whether the whole key matches."""
-        return self._expression.fullmatch(key) is not None
 
     def widened(self, database: int, *, reads_all: bool = True) -> str:
         """Return a pattern for Vaylix's SCAN that matches at least the stored keys of all matches.

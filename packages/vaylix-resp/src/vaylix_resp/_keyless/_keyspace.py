@@ -8,19 +8,18 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import vaylix_protocol as vtp
 from vaylix_protocol.port_commands import Stat
 from vaylix_resp._commands import TYPE_NAMES, parse_cursor, parse_integer, plain
-from vaylix_resp._commands.databases import PREFIXES, client_key, database_of, stored_key
+from vaylix_resp._commands.databases import ESCAPE, PREFIXES, client_key, stored_key
 from vaylix_resp._commands.patterns import Pattern, checked_pattern
 from vaylix_resp._commands.sizes import over_quota, too_large
 from vaylix_resp._direct.outstanding import CLEAR_SOLE_DATABASE
 from vaylix_resp._direct.translation import value_of
 from vaylix_resp._keyless._model import quoted
-from vaylix_resp._wire.values import OK, Error, error_of
+from vaylix_resp._wire.values import OK, Error, Listing, error_of
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
     from vaylix_resp._keyless._model import Connection, Exchange
-    from vaylix_resp._wire.values import Value
 
 # Gives the next cursor, keys of the selected database, and how many of others the page had.
 _Paging: TypeAlias = "Generator[vtp.Command, vtp.Reply, tuple[int, list[bytes], int]]"
@@ -61,7 +60,7 @@ def scan(connection: Connection, arguments: list[bytes]) -> Exchange:
         if kind.decode() not in TYPE_NAMES.values():
             return [b"0", []]
         keys = yield from _of_type(connection, keys, kind.decode())
-    return [b"%d" % cursor, [*keys]]
+    return [b"%d" % cursor, Listing(iter([keys]), is_map=False)]
 
 
 def _of_type(
@@ -81,17 +80,17 @@ def _of_type(
 def keys(connection: Connection, arguments: list[bytes]) -> Exchange:
     """KEYS pattern: a whole SCAN, between whose pages other clients are served."""
     pattern = _pattern(connection, arguments[1])
-    found: list[Value] = []
+    pages: list[list[bytes]] = []
     cursor = size = 0
     while True:
         cursor, page, _ = yield from _page(connection, cursor, pattern, PAGE_KEYS_MAX)
-        found += page
+        pages += [page] if page else []
         size += sum(map(len, page)) + 8 * len(page)
         if size > KEYS_REPLY_BYTES_MAX:
             why = f"the keys take more than {KEYS_REPLY_BYTES_MAX} bytes; use SCAN"
             raise error_of(over_quota(why))
         if not cursor:
-            return found
+            return Listing(iter(pages), is_map=False)
 
 
 def _pattern(connection: Connection, text: bytes) -> Pattern:
@@ -136,8 +135,12 @@ def _page(connection: Connection, cursor: int, pattern: Pattern, count: int) -> 
     reads_all = connection.status.permits(connection.client, "read")
     wanted = pattern.widened(connection.database, reads_all=reads_all)
     cursor, stored, foreign_count = yield from _stored_page(connection, cursor, wanted, count)
-    names = [name for name in map(client_key, stored) if name is not None and pattern.matches(name)]
-    return cursor, names, foreign_count
+    if ESCAPE in b"".join(stored):
+        names = [name for name in map(client_key, stored) if name is not None]
+    else:
+        start = len(PREFIXES[connection.database])
+        names = [key[start:] for key in stored] if start else stored
+    return cursor, list(filter(pattern.matches, names)), foreign_count
 
 
 def _stored_page(connection: Connection, cursor: int, pattern: str, count: int) -> _Paging:
@@ -149,10 +152,12 @@ def _stored_page(connection: Connection, cursor: int, pattern: str, count: int) 
             reply = vtp.ErrorReply(reply.code, reply.name, why)
         raise error_of(reply)
     assert isinstance(reply, vtp.ScanPage)
-    database = connection.database
+    prefix, others = PREFIXES[connection.database], PREFIXES[1:]
     # Otherwise the scan would pass over all keys of the other databases.
     cursor = 0 if _key_count(connection) == 0 else reply.cursor
-    own = [key for key in reply.keys if database_of(key) == database]
+    own = [key for key in reply.keys if key.startswith(prefix)] if prefix else list(reply.keys)
+    if not prefix and b"@db" in b"".join(own):
+        own = [key for key in own if not key.startswith(others)]
     return cursor, own, len(reply.keys) - len(own)
 
 
