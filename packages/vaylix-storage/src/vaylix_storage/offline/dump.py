@@ -127,8 +127,9 @@ def describe(value: object) -> JsonValue:
         described: dict[str, JsonValue] = {}
         if type(value).__struct_config__.tag is not None:
             described["command"] = type(value).__name__
-        for field in msgspec.structs.fields(value):
-            described[field.name] = describe(getattr(value, field.name))
+        # `msgspec.structs.fields` would evaluate the annotations for each value.
+        for name in value.__struct_fields__:
+            described[name] = describe(getattr(value, name))
         return described
     return str(value)
 

@@ -43,6 +43,7 @@ from vaylix_server.cli.tools._backup_source import (
 )
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
+    buffered_emit,
     emit,
     errors_reported,
     examples,
@@ -59,8 +60,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Entry
 
 
-# A write for each line would take longer than the replay.
-_WRITE_BYTES: Final = 64 * 1024
 _IMPORTED_EXPIRY_MAX: Final = 2**63 - 1
 _NAMED_KEYS: Final = 5
 
@@ -174,20 +173,15 @@ def _note_existing(found: Iterator[tuple[bytes, int]]) -> None:
 
 def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
     """Print keys with their entries, or a note on those to leave out; return how many it prints."""
-    lines: list[str] = []
-    count = size = 0
-    for key, entry, is_left_out in found:
-        if is_left_out:
-            note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
-            continue
-        expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
-        lines.append(line := encode_line(key, entry.value, entry.kind, expires_at_ms).decode())
-        count, size = count + 1, size + len(line)
-        if size >= _WRITE_BYTES:
-            emit(*lines)
-            lines, size = [], 0
-    if lines:
-        emit(*lines)
+    count = 0
+    with buffered_emit() as write:
+        for key, entry, is_left_out in found:
+            if is_left_out:
+                note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
+                continue
+            expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
+            write(encode_line(key, entry.value, entry.kind, expires_at_ms))
+            count += 1
     return count
 
 

@@ -1,0 +1,37 @@
+"""What a long output of a tool costs."""
+
+import json
+
+import click
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from vaylix_server.cli.command import root_command
+from vaylix_server.cli.tools import _common
+from vaylix_storage import Store, SyncPolicy
+
+
+def test_a_dump_neither_writes_nor_inspects_a_class_for_each_entry(tmp_path, monkeypatch):
+    with Store.open(tmp_path / "data", sync_policy=SyncPolicy.FLUSH) as store:
+        for number in range(100):
+            store.set(b"%d" % number, bytes(200))
+    writes = []
+    monkeypatch.setattr(click, "echo", writes.append)
+    monkeypatch.setattr(msgspec.structs, "fields", None)
+    CliRunner().invoke(root_command(), f"storage dump --json --data-dir {tmp_path}/data")
+    records = [json.loads(line) for text in writes for line in text.splitlines()]
+    values = [each["value"] for each in records if each.get("kind") == "keyspace"]
+    assert [each["key"] for each in values] == list(map(str, range(100)))
+    assert 1 < len(writes) < 5
+
+
+def test_the_lines_before_an_error_are_printed(capsys):
+    def fail():
+        with _common.buffered_emit() as write:
+            write("first")
+            raise LookupError
+
+    with pytest.raises(LookupError):
+        fail()
+    assert capsys.readouterr().out == "first\n"
