@@ -2,6 +2,7 @@
 
 import os
 from concurrent.futures import ThreadPoolExecutor
+from json import loads
 
 import pytest
 
@@ -81,6 +82,16 @@ def test_a_wrong_option_makes_no_directory(tmp_path, name):
     with pytest.raises(TypeError, match=name):
         StoreDict.open(tmp_path / "data", **{name: "bytes"})
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["NaN", "1e400", "-0", "-0.0", "0.1", "1E2", str(2**70), '"\\ud800"', ' {"a":1,"b":[],"a":2} '],
+)
+def test_a_value_is_read_as_the_json_module_reads_it(tmp_path, text):
+    with StoreDict.open(tmp_path, json=True) as stored:
+        stored.store.set(b"k", text.encode())
+        assert repr(stored["k"]) == repr(loads(text))
 
 
 def test_a_value_that_is_not_json_is_not_lost(tmp_path):

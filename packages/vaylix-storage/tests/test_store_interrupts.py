@@ -47,6 +47,7 @@ def use_a_batch(store: Store) -> None:
 CALLS: dict[str, Callable[[Store], object]] = {
     "get": lambda store: store.get(b"k"),
     "scan": lambda store: list(store.scan(count=1)),
+    "prefix": lambda store: store.read_prefix(b"k"),
     "set": lambda store: store.set(b"k", b"set"),
     "batch": use_a_batch,
     "snapshot": lambda store: store.snapshot(),

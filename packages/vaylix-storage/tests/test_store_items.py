@@ -52,6 +52,22 @@ def test_a_prefix_is_literal_sorted_and_of_any_size(store: Store) -> None:
     assert [item.key for item in store.read_prefix(b"a*")] == sorted(keys)
 
 
+def test_the_first_read_of_a_prefix_builds_an_index_that_writes_keep_current() -> None:
+    now_ms = [NOW]
+    with Store.open(PATH, vfs=MemoryVfs(), now_ms=lambda: now_ms[0]) as store:
+        with store.batch() as batch:
+            for number in range(1100):
+                batch.set(b"%d" % number, b"v")
+        assert len(store.read_prefix(b"1")) == 211
+        assert store._core.keyspace.table.index.is_complete
+        store.delete(b"999")
+        store.set(b"99a", b"new")
+        store.expire(b"990", 1)
+        now_ms[0] += 1
+        expected = [b"99", *(b"%d" % number for number in range(991, 999)), b"99a"]
+        assert store.read_prefix(b"99") == store.read_many(*expected)
+
+
 def test_add_returns_the_sum_and_keeps_the_time_to_live(store: Store) -> None:
     assert store.add(b"n", 5, ttl_ms=500) == StoreSum(5, 500)
     with store.batch() as batch:

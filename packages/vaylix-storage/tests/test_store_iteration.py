@@ -1,5 +1,6 @@
 """An iteration yields the keys of its beginning, each once."""
 
+import cProfile
 import tracemalloc
 from itertools import chain
 
@@ -68,3 +69,23 @@ def test_a_loop_that_overwrites_or_clears_does_not_copy_all_keys(data):
         assert before - tracemalloc.get_traced_memory()[0] < 20_000
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("pattern", [None, b"1*"])
+def test_a_scan_makes_no_call_for_a_key_that_it_need_not_examine(data, pattern):
+    data.update((b"other/%d" % number, b"") for number in range(30_000))
+    profile = cProfile.Profile(builtins=False)
+    keys = profile.runcall(list, data.store.scan(pattern))
+    assert len(keys) == (111 if pattern else len(data))
+    # The generator is resumed for each key that it yields.
+    assert sum(each.callcount for each in profile.getstats()) - len(keys) < len(data)
+
+
+def test_expired_keys_are_left_out_before_they_are_freed(tmp_path):
+    now_ms = [1_700_000_000_000]
+    with StoreDict.open(tmp_path / "data", ttl_ms=5, now_ms=lambda: now_ms[0]) as data:
+        data.update((b"%d" % number, b"") for number in range(1000))
+        data.set("lasting", b"", ttl_ms=6)
+        now_ms[0] += 5
+        assert list(data) == ["lasting"]

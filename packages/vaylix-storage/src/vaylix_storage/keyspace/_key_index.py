@@ -31,6 +31,11 @@ class KeyIndex(SortedSet):
         self._shard_index = -1
         self._pending: list[bytes] = []
 
+    def complete(self, blocks: list[list[bytes]]) -> None:
+        """Take all keys of the table at once, in sorted blocks."""
+        # One statement, so that an interrupt leaves the index whole.
+        self._blocks, self._bounds, self.is_complete = blocks, [each[-1] for each in blocks], True
+
     def build(self, table: Shards, shard_count: int, steps_max: int) -> None:
         """Add up to `steps_max` keys; going on to the next shard counts as one."""
         for _ in range(steps_max):

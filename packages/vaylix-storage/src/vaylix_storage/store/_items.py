@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import TYPE_CHECKING, cast
 
 import msgspec
 
-from vaylix_storage.commands import Read, ReadPrefix
 from vaylix_storage.errors import ConflictError
+from vaylix_storage.keyspace._prefix import key_blocks
 
 if TYPE_CHECKING:
-    from vaylix_storage.commands import Command, RevisionGuard
+    from collections.abc import Iterable
+
+    from vaylix_storage.commands import RevisionGuard
+    from vaylix_storage.keyspace._key_index import KeyIndex
     from vaylix_storage.keyspace._keyspace import Keyspace
-    from vaylix_storage.keyspace._results import Item, ItemPage, Items, Result
 
 
 class StoreItem(msgspec.Struct, frozen=True, gc=False):
@@ -35,25 +38,31 @@ class StoreSum(msgspec.Struct, frozen=True, gc=False):
     ttl: int | None
 
 
-def read_keys(keyspace: Keyspace, keys: tuple[bytes, ...], now_ms: int) -> list[StoreItem]:
+def read_keys(keyspace: Keyspace, keys: Iterable[bytes], now_ms: int) -> list[StoreItem]:
     """Return the item of each key."""
-    return _converted(cast("Items", _read(keyspace, Read(keys), now_ms)).items, now_ms)
+    items, find = [], keyspace.table.find
+    for key in keys:
+        if (entry := find(key, now_ms)) is None:
+            items.append(StoreItem(key, None, 0, None))
+        else:
+            ttl = entry.expires_at_ms - now_ms if entry.expires_at_ms else None
+            items.append(StoreItem(key, entry.value, entry.revision, ttl))
+    return items
 
 
 def read_prefix(keyspace: Keyspace, prefix: bytes, now_ms: int) -> list[StoreItem]:
-    """Return the sorted items below a prefix, of all pages."""
-    items: list[StoreItem] = []
-    while True:
-        after = items[-1].key if items else None
-        page = cast("ItemPage", _read(keyspace, ReadPrefix(prefix, after), now_ms))
-        items += _converted(page.items, now_ms)
-        if not page.has_more:
-            return items
+    """Return the sorted items below a prefix. The first call builds the index."""
+    table = keyspace.table
+    if not table.build_index(0):
+        # One sort is several times as fast as the steps of `build_index`.
+        cast("KeyIndex", table.index).complete(list(key_blocks(table, b"", b"")))
+    items = read_keys(keyspace, chain.from_iterable(key_blocks(table, prefix, prefix)), now_ms)
+    return [item for item in items if item.value is not None]
 
 
 def check_guards(keyspace: Keyspace, guards: tuple[RevisionGuard, ...], now_ms: int) -> None:
     """Raise ConflictError unless all guards hold."""
-    items = read_keys(keyspace, tuple(guard.key for guard in guards), now_ms)
+    items = read_keys(keyspace, (guard.key for guard in guards), now_ms)
     for guard, item in zip(guards, items, strict=True):
         if item.revision != guard.revision:
             raise ConflictError(
@@ -61,19 +70,3 @@ def check_guards(keyspace: Keyspace, guards: tuple[RevisionGuard, ...], now_ms: 
                 items=tuple(items),
                 remedy="try again with the `items` of this error",
             )
-
-
-def _read(keyspace: Keyspace, command: Command, now_ms: int) -> Result:
-    return keyspace.apply((command,), now_ms, want_results=True)[0]
-
-
-def _converted(items: tuple[Item, ...], now_ms: int) -> list[StoreItem]:
-    return [
-        StoreItem(
-            item.key,
-            item.value,
-            item.revision,
-            item.expires_at_ms - now_ms if item.expires_at_ms else None,
-        )
-        for item in items
-    ]

@@ -10,13 +10,16 @@ from typing import TYPE_CHECKING
 
 from vaylix_storage.commands import Clear
 from vaylix_storage.keyspace._operations import keys_of
+from vaylix_storage.keyspace._scan import VISITS_MAX
 from vaylix_storage.keyspace._table import SHARD_COUNT, shard_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from vaylix_storage.commands import Command
+    from vaylix_storage.keyspace._glob import Glob
     from vaylix_storage.keyspace._keyspace import Keyspace
+    from vaylix_storage.keyspace._table import Table
 
 
 class InitialKeys:
@@ -26,6 +29,11 @@ class InitialKeys:
         self._by_shard: dict[int, set[bytes]] = {}
         # A scan visits the shards in order, and has finished those before this one.
         self._shard = 0
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether all pages have been returned."""
+        return self._shard == SHARD_COUNT
 
     def before_write(self, commands: Iterable[Command], keyspace: Keyspace, now_ms: int) -> None:
         """Copy the live keys of the shards that the commands are the first to change."""
@@ -39,12 +47,21 @@ class InitialKeys:
                 keys = keyspace.table.keys_in(shard)
                 self._by_shard[shard] = {key for key in keys if keyspace.exists(key, now_ms)}
 
-    def take(self, keys: list[bytes]) -> list[bytes]:
-        """Return those `keys` of the scan's next page that existed at the beginning."""
-        reached = shard_of(keys[0]) if keys else self._shard
-        if self._by_shard:
-            keys = [key for key in keys if key in self._by_shard.get(shard_of(key), (key,))]
-            for shard in range(self._shard, reached):
-                self._by_shard.pop(shard, None)
-        self._shard = reached
-        return keys
+    def next_page(self, table: Table, glob: Glob | None, count: int, now_ms: int) -> list[bytes]:
+        """Return about `count` keys, or fewer. Whole shards need no order, unlike a cursor."""
+        keys: list[bytes] = []
+        visits = 0
+        while len(keys) < count and visits < VISITS_MAX and not self.has_ended:
+            shard = self._shard
+            found, self._shard = table.keys_in(shard), table.next_filled(shard + 1)
+            visits += len(found)
+            if self._by_shard:
+                initial, *_ = [self._by_shard.pop(each, None) for each in range(shard, self._shard)]
+                found = found if initial is None else [key for key in found if key in initial]
+            if glob is not None:
+                found = [key for key in found if key.startswith(glob.prefix) and glob.matches(key)]
+            keys += found
+        if table.due_count(now_ms):
+            keys = [key for key in keys if table.stamp(key, now_ms) is not None]
+        # The order within a shard differs between the forms of the table.
+        return sorted(keys)

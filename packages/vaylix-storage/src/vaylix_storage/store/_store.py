@@ -25,14 +25,8 @@ from vaylix_storage.commands import (
 from vaylix_storage.directory._engine import Engine
 from vaylix_storage.errors import DirectoryLockedError
 from vaylix_storage.keys._key_providers import FileKeyProvider
-from vaylix_storage.keyspace._results import (
-    CommandFailure,
-    ExecResult,
-    Result,
-    ScanPage,
-    SimpleResult,
-    Sum,
-)
+from vaylix_storage.keyspace._glob import Glob
+from vaylix_storage.keyspace._results import CommandFailure, ExecResult, Result, SimpleResult, Sum
 from vaylix_storage.log._options import SEGMENT_BYTES_MAX_DEFAULT, SyncPolicy
 from vaylix_storage.store._arguments import (
     add_command,
@@ -469,18 +463,14 @@ class Store:
             self._release = _Release(self._core.engine, self._lock)
 
     def _scan(self, pattern: bytes | None, count: int) -> Iterator[bytes]:
-        cursor, initial = 0, self._lock.run(self._core.begin_scan)
+        core, glob = self._core, None if pattern is None else Glob(pattern)
+        initial = self._lock.run(core.begin_scan)
 
-        def next_page() -> ScanPage:
-            page = self._core.keyspace.scan(cursor, pattern, count, self._core.read_time())
-            return ScanPage(page.cursor, initial.take(page.keys))
+        def next_page() -> list[bytes]:
+            return initial.next_page(core.keyspace.table, glob, max(count, 1), core.read_time())
 
-        while True:
-            page = self._lock.run(next_page)
-            yield from page.keys
-            cursor = page.cursor
-            if cursor == 0:
-                return
+        while not initial.has_ended:
+            yield from self._lock.run(next_page)
 
     def __reduce__(self) -> NoReturn:
         """Refuse to be copied or pickled, as another object would write to the same files."""
