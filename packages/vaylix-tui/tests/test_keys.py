@@ -14,8 +14,11 @@ from vaylix_client import connect
 from vaylix_protocol.hashes import KIND, encode_hash
 from vaylix_server.app.server import compose
 from vaylix_server.settings import Settings
+from vaylix_tui.nodes import keys
+from vaylix_tui.screens import keys as keys_screen
 from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import ToyCluster, open_console
+from vaylix_tui.widgets.rows import Row
 
 pytestmark = pytest.mark.long
 
@@ -170,6 +173,28 @@ async def test_a_long_scan_is_not_repeated_when_a_dialog_closes():
         leader.store.apply(vtp.Set(b"a", b""))
         await driver.press("1", "2")
         await driver.see("3 002 found at")
+
+
+async def test_a_move_of_the_cursor_makes_rows_only_for_the_visible_keys(monkeypatch):
+    made = []
+    async with toy_keys(1500) as (driver, _):
+        await driver.see("k0 · 3 bytes")
+        monkeypatch.setattr(keys_screen, "Row", lambda *parts: made.append(parts) or Row(*parts))
+        await driver.press("down")
+        await driver.see("k1 · 3 bytes")
+        assert 0 < len(made) < 1500
+
+
+async def test_a_long_search_is_not_drawn_after_each_page(monkeypatch):
+    drawn = []
+    monkeypatch.setattr(keys, "PAGE_KEYS", 10)
+    monkeypatch.setattr(keys_screen, "DRAW_SECONDS", 3600)
+    monkeypatch.setattr(keys_screen.KeysScreen, "_show_progress", lambda *_: drawn.append(1))
+    async with toy_keys(100) as (driver, leader):
+        driver.console.fleet.interval_seconds = 3600.0
+        await driver.see("100 found at")
+        pages = [each.cursor for each in leader.received if isinstance(each, vtp.Scan)]
+        assert len(drawn) <= pages.count(0) <= len(pages) // 5
 
 
 async def test_without_revisions_keys_are_shown_and_editing_is_said_to_be_unavailable():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import aclosing, suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import vaylix_protocol as vtp
@@ -20,11 +21,13 @@ from vaylix_tui.screens.audit import Query, open_records
 from vaylix_tui.screens.key_forms import LIFETIME_HINT, edit_form, new_form
 from vaylix_tui.screens.locks import LocksScreen
 from vaylix_tui.screens.table import TableScreen
-from vaylix_tui.screens.usage import UsageScreen
+from vaylix_tui.screens.usage import DRAW_SECONDS, UsageScreen
 from vaylix_tui.widgets.lines import DIM, KEY, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from textual import events
     from textual.worker import Worker
 
@@ -137,7 +140,7 @@ class KeysScreen(TableScreen):
             return
         self._polled_at, self._is_short_scan = time.monotonic(), False
         found: set[bytes] = set()
-        pages = 0
+        pages, draw_at = 0, 0.0
         patterns = [text] if self._is_pattern else self.console.fleet.rights.readable
         if text and not self._is_pattern:
             # A whole name needs no scan, which takes long among many keys.
@@ -149,12 +152,13 @@ class KeysScreen(TableScreen):
         try:
             async with aclosing(keys.scan(runner, node, patterns)) as scan:
                 async for page in scan:
-                    found.update(key for key in page if self._matches(key))
+                    found.update(self._matching(page))
                     pages += 1
                     if len(found) > _FOUND_MAX:
                         break
-                    if pages > _POLLED_PAGES_MAX:
+                    if pages > _POLLED_PAGES_MAX and time.monotonic() >= draw_at:
                         self._show_progress(node, found, pages)
+                        draw_at = time.monotonic() + DRAW_SECONDS
         except ClientError as error:
             self._is_short_scan, self._shows_progress = is_poll, False
             # The last list stays: an empty one would look like a loss of data.
@@ -170,8 +174,9 @@ class KeysScreen(TableScreen):
         count = number(len(self._found))
         self.caption(self._title, f"{count} found at {node.name}{more}{self._limits(node)}")
 
-    def _matches(self, key: bytes) -> bool:
-        return self._is_pattern or self._filter.casefold() in shown_key(key).casefold()
+    def _matching(self, names: Iterable[bytes]) -> list[bytes]:
+        part = "" if self._is_pattern else self._filter.casefold()
+        return [key for key in names if part in shown_key(key).casefold()]
 
     @property
     def _title(self) -> str:
@@ -221,9 +226,8 @@ class KeysScreen(TableScreen):
         if text == self._filter:
             return
         self._filter, self._is_pattern = text, "*" in text
-        self._found = {name: key for name, key in self._found.items() if self._matches(key)}
-        if self._is_pattern:
-            self._found = {}
+        kept = [] if self._is_pattern else self._matching(self._found.values())
+        self._found = {shown_key(key): key for key in kept}
         self.rows.empty_text = ""
         self._draw()
         self.caption(self._title, "searching")
@@ -346,7 +350,7 @@ class KeysScreen(TableScreen):
     def _row(self, name: str, key: bytes) -> Row:
         state = self._states.get(key)
         if state is None:
-            return Row(name, (name, "", "", "…"))
+            return _unread_row(name)
         if state.value is None:
             return Row(name, (name, "–", "–", "(deleted or expired)"))
         ttl = "–" if state.ttl_seconds is None else duration(state.ttl_seconds)
@@ -449,6 +453,12 @@ class KeysScreen(TableScreen):
         name, hint = self.rows.selected or "", "The keys are counted first; * is a plain character."
         prefix = name[: max(name.rfind("/"), name.rfind(":")) + 1]
         self.prompt.open("delete prefix ", prefix, self.console.operations.delete_prefix, hint=hint)
+
+
+# Each move of the cursor and each poll fills the table, of which only the visible rows are read.
+@lru_cache(maxsize=_FOUND_MAX)
+def _unread_row(name: str) -> Row:
+    return Row(name, (name, "", "", "…"))
 
 
 def _preview(state: KeyState) -> str:

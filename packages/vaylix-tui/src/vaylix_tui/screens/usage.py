@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
 
-_DRAW_SECONDS: Final = 0.3
+# Between two drawings during a scan: one takes much longer than a page.
+DRAW_SECONDS: Final = 0.3
 
 
 class UsageScreen(TableScreen):
@@ -83,7 +84,7 @@ class UsageScreen(TableScreen):
             while node is not None and self._is_scanning:
                 if time.monotonic() >= draw_at:
                     self._draw()
-                    draw_at = time.monotonic() + _DRAW_SECONDS
+                    draw_at = time.monotonic() + DRAW_SECONDS
                 await run(self._usage.next_page(), partial(self.console.runner.ask, node.address))
                 self.read_at = time.time()
         except ClientError as error:
