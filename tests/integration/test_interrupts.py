@@ -90,9 +90,15 @@ def interrupted(
 @pytest.mark.parametrize("name", IMPORTS)
 def test_while_all_is_imported_there_is_one_line_and_exit_130(name: str, tmp_path: Path) -> None:
     data = tmp_path / "data"
-    for words in (["storage", "verify", "--data-dir", data], ["--data-dir", data, "--port", "0"]):
+    server, tool = ["--data-dir", data, "--port", "0"], ["storage", "verify", "--data-dir", data]
+    for words in [server] if name == "vaylix_server.app.server" else [server, tool]:
         assert interrupted(tmp_path, "import", name, words) == ONE_LINE
     assert not data.exists()
+
+
+def test_a_tool_does_not_import_the_server(written: Path, tmp_path: Path) -> None:
+    words = ["storage", "verify", "--data-dir", written]
+    assert interrupted(tmp_path, "import", "vaylix_server.app.server", words)[0] == 0
 
 
 @pytest.mark.parametrize("tool", TOOLS, ids=" ".join)

@@ -19,7 +19,6 @@ from vaylix_resp._commands._table import COMMANDS
 from vaylix_resp._wire.values import Error
 
 __all__ = [
-    "ESCAPE",
     "EVALS",
     "PREFIXES",
     "client_key",

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 
 from vaylix_protocol.internal import say
-from vaylix_server.app.process import run_server
 from vaylix_server.cli.healthcheck import healthcheck
 from vaylix_server.cli.options import (
     DESCRIPTION,
@@ -78,6 +77,8 @@ def _serve(
     read = partial(read_configuration, flags, dict(os.environ), config, declared=declared_choices)
     first = read()
     first.check()
+    from vaylix_server.app.process import run_server  # noqa: PLC0415 - slow, and no tool needs it
+
     try:
         sys.exit(run_server(first.settings, notes=first.notes, source=read))
     except OSError as error:

@@ -38,11 +38,13 @@ def main() -> None:
     _replace_core_dumps()
     # Imports make little garbage, and collections during them would slow the start by a sixth.
     gc.disable()
-    # Imported only now that signals are handled; the health check skips the server's imports.
+    # Imported only now that signals are handled; a tool skips the server's imports.
     if sys.argv[1:2] == ["healthcheck"]:
         from vaylix_server.cli.healthcheck import main as run_command  # noqa: PLC0415
     else:
         from vaylix_server.cli.command import main as run_command  # noqa: PLC0415
+    if len(sys.argv) < 2 or sys.argv[1].startswith("-"):
+        import vaylix_server.app.process  # noqa: F401, PLC0415
     from vaylix_protocol.internal import filter_stderr  # noqa: PLC0415
 
     filter_stderr()

@@ -114,14 +114,14 @@ def describe(value: object) -> JsonValue:
     A command becomes a dict of its fields, with its class name under "command". Bytes become text
     if they are UTF-8, and otherwise `{"hex": ...}`.
     """
-    if value is None or isinstance(value, bool | int | float | str):
+    if value is None or isinstance(value, (int, float, str)):
         return value
     if isinstance(value, bytes):
         try:
             return value.decode()
         except UnicodeDecodeError:
             return {"hex": value.hex()}
-    if isinstance(value, list | tuple):
+    if isinstance(value, (list, tuple)):
         return [describe(part) for part in value]
     if isinstance(value, msgspec.Struct):
         described: dict[str, JsonValue] = {}

@@ -196,16 +196,7 @@ class Store:
 
     def ttl(self, key: bytes) -> int | None:
         """Return how many ms a key has left; None if it does not expire, or is absent."""
-        check_bytes(key)
-
-        def left_ms() -> int | None:
-            now_ms = self._core.read_time()
-            entry = self._core.keyspace.table.find(key, now_ms)
-            return (
-                entry.expires_at_ms - now_ms if entry is not None and entry.expires_at_ms else None
-            )
-
-        return self._lock.run(left_ms)
+        return self.read(key).ttl
 
     def scan(
         self, pattern: bytes | None = None, count: int = _SCAN_COUNT_DEFAULT

@@ -8,7 +8,6 @@ import json
 import click
 
 from vaylix_protocol import without_credentials
-from vaylix_server.app.process import check_settings
 from vaylix_server.cli.tools._common import emit
 from vaylix_server.cli.tools._config_file import config_flag, server_configuration
 from vaylix_server.settings import flag_of
@@ -30,6 +29,8 @@ def show() -> None:
     Defaults are commented out and secrets omitted. The output is a valid file for --config.
     Settings that a start would refuse are refused; ports and writing to paths are not tried.
     """
+    from vaylix_server.app.process import check_settings  # noqa: PLC0415 - slow for other tools
+
     configuration = server_configuration()
     configuration.check()
     warnings = check_settings(configuration.settings)
