@@ -15,7 +15,8 @@ from vaylix_resp._commands._hash import hash_of
 from vaylix_server import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 
-FIELDS = {b"field:%d" % number: b"%d" % number for number in range(1000)}
+# More than a direct command may name.
+FIELDS = {b"field:%d" % number: b"%d" % number for number in range(1100)}
 ON_ENGINE = Settings(listen="resp=127.0.0.1:0", data_engine="in-memory", data_engine_url="unused")
 FILL = ["HSET", "h", *(word for pair in FIELDS.items() for word in pair)]
 
@@ -35,19 +36,19 @@ async def test_a_large_hash_is_listed_whole_in_both_protocols_in_scripts_and_aft
 ):
     async with serve_resp(tmp_path) as server:
         client = await server.login()
-        assert await client.ask_all(FILL, "PEXPIREAT h 9000000000000") == [1000, 1]
+        assert await client.ask_all(FILL, "PEXPIREAT h 9000000000000") == [1100, 1]
         assert await client.ask_all(in_script("HSET h x 1"), in_script("HDEL h x")) == [1, 1]
         assert as_dict(await client.ask(in_script("HGETALL h"))) == FIELDS
     async with serve_resp(tmp_path) as server:
         client = await server.login()
-        assert await client.ask_all("HLEN h", "PEXPIRETIME h") == [1000, 9000000000000]
+        assert await client.ask_all("HLEN h", "PEXPIRETIME h") == [1100, 9000000000000]
         assert as_dict(await client.ask("HGETALL h")) == FIELDS
         assert dict(zip(*await client.ask_all("HKEYS h", "HVALS h"), strict=True)) == FIELDS
         assert await client.ask("MEMORY USAGE h") > len(encode_hash(FIELDS))
         replies = await client.ask_all(
             "HELLO 3", "MULTI", "HGETALL h", ["HDEL", "h", *FIELDS], "TYPE h", "EXEC"
         )
-        assert replies[-1] == [FIELDS, 1000, "none"]
+        assert replies[-1] == [FIELDS, 1100, "none"]
 
 
 async def test_hscan_returns_each_lasting_field_while_others_come_and_go(tmp_path):
@@ -93,7 +94,7 @@ async def test_other_clients_are_served_while_a_large_hash_is_listed(tmp_path, m
 async def test_a_hash_may_fill_the_limit_of_a_value_and_a_write_beyond_it_changes_nothing(tmp_path):
     async with serve_resp(tmp_path, max_value_bytes=len(encode_hash(FIELDS))) as server:
         client = await server.login()
-        assert await client.ask(FILL) == 1000
+        assert await client.ask(FILL) == 1100
         for command in ("HSET h field:1 x field:2 xx", "HINCRBY h field:9 1", "HSETNX h new 1"):
             for refusal in await client.ask_all(command, in_script(command)):
                 assert "hash exceeds maximum allowed size" in refusal.text

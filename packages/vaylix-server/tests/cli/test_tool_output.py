@@ -1,6 +1,9 @@
 """What a long output of a tool costs."""
 
+import io
 import json
+import sys
+from types import SimpleNamespace
 
 import click
 import msgspec
@@ -8,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from vaylix_server.cli.command import root_command
-from vaylix_server.cli.tools import _common
+from vaylix_server.cli.tools import _backup_export, _common
 from vaylix_storage import Store, SyncPolicy
 
 
@@ -24,6 +27,13 @@ def test_a_dump_neither_writes_nor_inspects_a_class_for_each_entry(tmp_path, mon
     values = [each["value"] for each in records if each.get("kind") == "keyspace"]
     assert [each["key"] for each in values] == list(map(str, range(100)))
     assert 1 < len(writes) < 5
+
+
+def test_an_export_is_utf_8_in_another_locale(monkeypatch):
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(output := io.BytesIO(), "latin-1"))
+    entry = SimpleNamespace(value="é".encode(), kind=0, expires_at_ms=0)
+    assert _backup_export._export([(b"k", entry, False)]) == 1
+    assert output.getvalue() == '{"key":"k","value":"é"}\n'.encode()
 
 
 def test_the_lines_before_an_error_are_printed(capsys):
