@@ -59,7 +59,7 @@ class InitialKeys:
                 initial, *_ = [self._by_shard.pop(each, None) for each in range(shard, self._shard)]
                 found = found if initial is None else [key for key in found if key in initial]
             if glob is not None:
-                found = [key for key in found if key.startswith(glob.prefix) and glob.matches(key)]
+                found = list(filter(glob.matches, glob.candidates(found)[0]))
             keys += found
         if table.due_count(now_ms):
             keys = [key for key in keys if table.stamp(key, now_ms) is not None]
