@@ -9,8 +9,6 @@ from collections.abc import ItemsView, MutableMapping, ValuesView
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Self
 
-import msgspec
-
 from vaylix_storage.commands import SetCondition
 from vaylix_storage.store._arguments import check_number, check_type
 from vaylix_storage.store._store import Store
@@ -26,7 +24,6 @@ _BATCH_BYTES: Final = 4 * 1024 * 1024
 _ITEM_BYTES: Final = 32
 # Not msgspec, which would silently turn bytes, sets, dates and NaN into something else.
 _ENCODER: Final = jsonlib.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-_DECODE: Final = msgspec.json.Decoder().decode
 
 
 class StoreDict(MutableMapping[str | bytes, Any]):
@@ -189,15 +186,8 @@ class StoreDict(MutableMapping[str | bytes, Any]):
         return value
 
     def _decode(self, key: str | bytes, value: bytes) -> Any:
-        if not self._is_json:
-            return value
         try:
-            return _DECODE(value)
-        except (ValueError, msgspec.DecodeError):
-            # It is several times as fast, but refuses some of what `json` reads, such as NaN.
-            pass
-        try:
-            return jsonlib.loads(value.decode())
+            return jsonlib.loads(value.decode()) if self._is_json else value
         except ValueError as error:
             raise ValueError(
                 f"the value of {key!r} is not JSON; open without json=True to read its bytes"
