@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,8 +13,9 @@ import psycopg
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_postgres import PostgresStore, _pool
-from vaylix_server.interfaces import EngineUnavailableError
+from vaylix_postgres import PostgresStore, _pool, _store
+from vaylix_postgres._postgres import locks
+from vaylix_server.interfaces import EngineUnavailableError, EngineView
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import Entry, position_of
@@ -70,6 +73,59 @@ async def test_batches_on_different_keys_never_abort_each_other(postgres: Postgr
 
     await asyncio.gather(*map(work, range(4)))
     assert len(attempts) == 40
+
+
+@pytest.mark.medium
+async def test_servers_that_have_starved_write_in_turn_and_without_a_retry(
+    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def append(number: int, view: EngineView) -> Mapping[bytes, Entry]:
+        return {b"a": Entry(view.entries[b"a"].value + b"%d" % number, 1, 0)}
+
+    monkeypatch.setattr(_store, "STARVING_SECONDS", 0)
+    monkeypatch.setattr(_store, "CONTENDED_SECONDS", math.inf)
+    url, log = postgres.new_database(), postgres.home / "log"
+    stores = [PostgresStore(url) for _ in range(4)]
+    for store in stores:
+        await write(store, {b"a": ENTRY})
+        with psycopg.connect(url) as winner:
+            winner.execute("UPDATE vaylix_entries SET value = 'w'")
+            call = asyncio.create_task(write(store, {b"a": ENTRY}))
+            await until_waiting(url, 1)
+        await call
+    calls, logged = [], log.stat().st_size
+    with psycopg.connect(url) as winner:
+        winner.execute(locks.TAKE_TURN.sql)
+        winner.execute("UPDATE vaylix_entries SET value = 'w'")
+        for number, store in enumerate(stores):
+            calls.append(asyncio.create_task(store.transact([b"a"], partial(append, number))))
+            await until_waiting(url, len(calls))
+    await asyncio.gather(*calls)
+    assert (await stores[0].read([b"a"])).entries[b"a"].value == b"w0123"
+    assert b"could not serialize" not in log.read_bytes()[logged:]
+    for store in stores:
+        await store.close()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_revoked", [False, True], ids=["stalled", "revoked"])
+async def test_a_write_that_gets_no_turn_goes_on(postgres: Postgres, is_revoked: bool) -> None:
+    url, role = postgres.new_database(), f"without_turn_{is_revoked:d}"
+    await write(owner := PostgresStore(url), {b"a": ENTRY})
+    await owner.close()
+    postgres.execute(
+        f"CREATE ROLE {role} LOGIN",
+        f"GRANT ALL ON vaylix_entries, vaylix_care, vaylix_revisions TO {role}",
+        *["REVOKE ALL ON FUNCTION pg_advisory_xact_lock(bigint) FROM PUBLIC"] * is_revoked,
+        url=url,
+    )
+    store = PostgresStore(url.replace("user=vaylix", f"user={role}"))
+    store._contended_until = math.inf
+    with psycopg.connect(url) as stalled:
+        stalled.execute(locks.TAKE_TURN.sql)
+        await write(store, {b"b": ENTRY})
+    assert (await store.read([b"b"])).entries == {b"b": ENTRY}
+    await store.close()
 
 
 @pytest.mark.parametrize(("seconds", "is_reused"), [(60, True), (0, False)])

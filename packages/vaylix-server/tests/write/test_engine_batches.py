@@ -69,6 +69,24 @@ async def test_a_pipeline_is_cut_into_batches_by_its_keys(
     assert list(map(len, engine.asked)) == sizes
 
 
+async def test_slow_writes_make_the_next_batches_smaller_until_they_are_quick(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine, loop = Recording(), asyncio.get_running_loop()
+    time, transact = loop.time, engine.transact
+
+    async def slow_at_first(keys: Sequence[bytes], change: Change) -> None:
+        await transact(keys, change)
+        monkeypatch.setattr(loop, "time", lambda: time() + 20 * min(len(engine.asked), 4))
+
+    monkeypatch.setattr(engine, "transact", slow_at_first)
+    settings = replace(WITH_ENGINE, replication_ack_timeout_ms=60_000)
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[engine]) as server:
+        writes = [vtp.Set(b"%d" % number, b"v") for number in range(960)]
+        assert await pipelined(await server.handshake(), writes) == [vtp.Ok()] * len(writes)
+    assert list(map(len, engine.asked)) == [256, 128, 64, 32, 32, 64, 128, 256]
+
+
 async def test_a_pipeline_on_one_key_is_cut_by_its_commands(tmp_path: Path) -> None:
     engine = Recording()
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
