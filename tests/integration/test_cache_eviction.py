@@ -9,7 +9,9 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
 from support.processes import eventually
 from vaylix_client.blocking import connect
+from vaylix_server.app.eviction import Evictor
 from vaylix_server.testing import ServerProcess
+from vaylix_storage.encoded import IS_NATIVE
 
 pytestmark = pytest.mark.usefixtures("compared_nodes")
 
@@ -43,6 +45,45 @@ async def test_a_cache_evicts_through_a_follower_and_after_a_failover(tmp_path):
         await leader.start()
         await until(are_trimmed)
         assert await leader.ask(vtp.Get(b"c/sessions/ann")) == vtp.Value(b"v")
+
+
+@pytest.mark.medium
+@pytest.mark.skipif(not IS_NATIVE, reason="VAYLIX_PURE is set")
+@pytest.mark.parametrize("fails_over", [False, True], ids=["first fill", "failover"])
+async def test_a_node_that_begins_to_evict_keeps_the_keys_that_it_serves(
+    tmp_path, monkeypatch, fails_over
+):
+    async def is_trimmed():
+        return (await leader.ask(vtp.DbSize())).value <= 1000
+
+    async def store(first):
+        assert await leader.ask(vtp.MSet(tuple(pages(first).items()))) == vtp.Ok()
+
+    def note(evictor, *arguments):
+        evictors.append(evictor)
+        begin(evictor, *arguments)
+
+    evictors, begin, popular = [], Evictor.__init__, tuple(pages(0))
+    monkeypatch.setattr(Evictor, "__init__", note)
+    quotas = f"c/*={1000 * 1134}:evict"
+    async with LocalCluster(tmp_path, follower_mode="serve", memory_quotas=quotas) as cluster:
+        leader, *followers = await cluster.roles()
+        for first in range(0, 2000 if fails_over else 1000, 50):
+            await store(first)
+            await until(is_trimmed)
+            for node in (leader, *followers):
+                await node.ask(vtp.MGet((*popular, *pages(first))))
+            # Their timers would need a pause after each write.
+            for evictor in evictors:
+                if evictor._find_cache():
+                    evictor._age()
+        if fails_over:
+            await leader.stop()
+            leader, _ = await cluster.roles()
+        for first in range(2000, 2200, 50):
+            await store(first)
+        await until(is_trimmed)
+        assert await leader.ask(vtp.Del(popular)) == vtp.CountReply(len(popular))
 
 
 @pytest.mark.medium

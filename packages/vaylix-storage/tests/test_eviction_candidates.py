@@ -6,6 +6,7 @@ import pytest
 
 from vaylix_storage import Keyspace, KeyspaceDump, load_keyspace_chunk
 from vaylix_storage import commands as c
+from vaylix_storage.internal import SHARD_COUNT
 from vaylix_storage.testing import random_command
 
 QUOTAS = ((b"a/kept/", 2**30), (b"a/", 2**30), (b"b/", 2**30), (b"", 2**30))
@@ -110,6 +111,15 @@ def test_the_native_form_keeps_keys_that_were_read_during_the_first_fill(keyspac
     keys = fill_to_its_size(keyspace, 2000)
     keyspace.apply([c.MGet(tuple(keys[:200]))], 1, want_results=True)
     found = candidates(keyspace, size_bytes=100 * 136)
+    assert (min(found) >= keys[200]) == keyspace.table.is_native
+
+
+def test_a_search_for_no_bytes_finds_nothing_and_ages_one_shard(keyspace):
+    keys = fill_to_its_size(keyspace, 2000)
+    keyspace.apply([c.MGet(tuple(keys))], 1, want_results=True)
+    assert not any(candidates(keyspace, size_bytes=0) for _ in range(4 * SHARD_COUNT))
+    keyspace.apply([c.MGet(tuple(keys[:200]))], 1, want_results=True)
+    found = candidates(keyspace, size_bytes=200 * 136)
     assert (min(found) >= keys[200]) == keyspace.table.is_native
 
 

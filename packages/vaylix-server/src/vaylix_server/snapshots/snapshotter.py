@@ -176,7 +176,7 @@ class Snapshotter:
         A quiet server may take no other snapshot, so a stop applies the age limits of retention.
         It skips them without a new entry: a start for a look at the data must remove nothing.
         """
-        is_regular = must_bound_size(self._settings, self._written_bytes - self._log_bytes)
+        is_regular = must_bound_size(self._settings, self.written_bytes - self._log_bytes)
         age_limit, storage = shortest_age_limit(self._settings), self._storage
         has_changed = self._machine.last_applied > self._last_index
         # An archive keeps the history, and gets files only after a regular snapshot.
@@ -303,7 +303,7 @@ class Snapshotter:
         bound = self._settings.snapshot_wal_bytes
         if self._disk.missing_bytes:
             bound = min(bound, max(self._machine.keyspace.table.content_bytes, _SHORT_LOG_BYTES))
-        return bound > 0 and self._written_bytes - self._log_bytes >= bound
+        return bound > 0 and self.written_bytes - self._log_bytes >= bound
 
     def _is_interim_due(self) -> bool:
         """Return whether the replay would take long, and longer than loading a new snapshot."""
@@ -321,7 +321,7 @@ class Snapshotter:
         )
 
     @property
-    def _written_bytes(self) -> int:
+    def written_bytes(self) -> int:
         """The size of the log, as if no append had shortened it."""
         return self._storage_log.size_bytes + self._disk.freed_bytes
 
@@ -455,7 +455,7 @@ class Snapshotter:
             if self.upload_before and self._group_snapshots and not self._disk.missing_bytes:
                 await self.upload_before(self._group_snapshots.removes_before)
             await self._retain()
-            self._log_bytes = self._written_bytes
+            self._log_bytes = self.written_bytes
         elif self._is_interim and self._plan_by_age is not None:
             await self._write_path.between_batches(self._plan_by_age)
             await self._retain()
