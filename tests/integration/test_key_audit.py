@@ -23,6 +23,8 @@ from vaylix_server.commands.key_audit import KeyAudit
 from vaylix_server.commands.spec import DataCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.errors import SettingsError
+from vaylix_server.interfaces import OutcomeUnknownError
+from vaylix_server.ports.codec_client import CodecClient
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage.encoded import IS_NATIVE
 from vaylix_storage.operations import OPERATIONS
@@ -336,6 +338,93 @@ async def test_concurrent_scripts_have_one_record_each_with_their_own_connection
     assert sorted(by_connection.values()) == [["EVAL", "EVALSHA"] * 5] * 4 + [["INCR"] * 20]
 
 
+def records_by_client(data):
+    """Return `changes` for each connection that has any, in the order of their opening."""
+    found = {}
+    for event, record in zip(events(data), changes(data), strict=True):
+        found.setdefault(event["connection_id"], []).append(record)
+    return [found[number] for number in sorted(found)]
+
+
+@pytest.fixture
+def atomics(monkeypatch):
+    """The ATOMICs that the Redis port submits."""
+    submit, submitted = CodecClient.submit, []
+
+    def note(client, command, done):
+        if isinstance(command, vtp.Atomic):
+            submitted.append(command)
+        submit(client, command, done)
+
+    monkeypatch.setattr(CodecClient, "submit", note)
+    return submitted
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("keys", [[A] * 8, [b"c/%d" % n for n in range(8)]], ids=["one", "many"])
+async def test_scripts_share_a_commit_and_only_those_that_write_get_records(data, atomics, keys):
+    script = "return redis.call(ARGV[1], KEYS[1])"
+    async with serve(data) as server:
+        clients = [await server.redis() for _ in keys]
+        await asyncio.gather(
+            *[
+                client.ask_all(*[["EVAL", script, 1, key, "INCR" if number % 2 else "GET"]] * 3)
+                for number, (client, key) in enumerate(zip(clients, keys, strict=True))
+            ]
+        )
+    assert len(atomics) <= 2
+    assert records_by_client(data) == [[f"EVAL {key.decode()} applied"] * 3 for key in keys[1::2]]
+    numbers = sorted({event["connection_id"] for event in events(data)})
+    assert [number - numbers[0] for number in numbers] == [0, 2, 4, 6]
+
+
+@pytest.mark.medium
+async def test_each_command_of_a_pipeline_has_its_own_result_in_a_shared_commit(data, atomics):
+    cases = [
+        (["EVAL", "return 1", 1, A], None),
+        ("SET c/a x NX", "SET c/a applied"),
+        ("SET c/a y NX", "SET c/a not_applied"),
+        ("INCR c/a", "INCR c/a not_applied ENG-015"),
+        (["EVAL", "return redis.call('EXPIRE', KEYS[1], 9)", 2, A, B], "EVAL c/a applied"),
+        ("GET c/a", None),
+        (["EVAL", "return redis.call('DEL', KEYS[1])", 1, A], "EVAL c/a applied"),
+        ("DEL c/a", "DEL c/a not_applied"),
+        ("APPEND c/b x", "APPEND c/b applied"),
+    ]
+    async with serve(data) as server:
+        await (await server.redis()).ask_all(*[command for command, _ in cases])
+    assert len(atomics) == 1
+    expected = [record for _, record in cases if record]
+    assert changes(data) == sorted(expected, key=lambda record: "not_applied" in record)
+
+
+@pytest.mark.medium
+async def test_watched_transactions_share_a_commit(data, atomics):
+    async with serve(data) as server:
+        clients = [await server.redis() for _ in range(3)]
+        for client, key in zip(clients, "aab", strict=True):
+            await client.ask_all(f"WATCH c/{key}", "MULTI", f"INCR c/{key}", f"EXPIRE c/{key} 9")
+        await asyncio.gather(*[client.ask("EXEC") for client in clients])
+    assert len(atomics) == 1
+    results = ("a applied", "a not_applied", "b applied")
+    assert records_by_client(data) == [[f"EXEC c/{result}"] for result in results]
+
+
+@pytest.mark.medium
+async def test_each_script_of_a_commit_with_an_unknown_outcome_has_one_record(data, atomics):
+    async def lose(keys, change):
+        await WholeEngine.transact(engine, keys, change)
+        raise OutcomeUnknownError("lost")
+
+    engine, options = WholeEngine(), {"data_engine": "in-memory", "data_engine_url": "unused"}
+    settings = Settings(audit_keys="c/*", listen="resp=127.0.0.1:0", disable_auth=True, **options)
+    async with serve_in_memory(data.parent, settings, extra_plugins=[engine]) as server:
+        clients, engine.transact = [RespClient(*server.open_stream("resp")) for _ in "abc"], lose
+        await asyncio.gather(*[each.ask(["EVAL", SET_SCRIPT, 1, A, 1]) for each in clients])
+    code = vtp.ErrorCode.ENGINE_UNAVAILABLE.code
+    assert (len(atomics), records_by_client(data)) == (1, [[f"EVAL c/a unknown {code}"]] * 3)
+
+
 async def test_deletions_of_a_prefix_or_a_database_name_each_key(data):
     async with serve(data) as server:
         await store(server.admin, A, B, b"@db1/c/a", OTHER)
@@ -429,7 +518,7 @@ async def test_records_of_one_request_beyond_the_queue_are_counted_as_lost(data,
 async def test_the_policy_block_refuses_only_writes_that_it_cannot_record(data):
     log, moved = data / "audit.log", data.parent / "moved"
     async with serve(data, audit_fail_policy="block") as server:
-        admin = server.admin
+        admin, redis = server.admin, await server.redis()
         await server.client.put("kv/exact")
         log.rename(moved)
         await admin.ask(vtp.UnlockUser("ann"))
@@ -441,6 +530,9 @@ async def test_the_policy_block_refuses_only_writes_that_it_cannot_record(data):
         assert (await admin.ask(vtp.Set(A, SECRET))).code == "SRV-004"
         assert (await server.client.ask("PUT kv/c/a", SECRET)).status == 500
         assert await admin.ask_all([vtp.Set(OTHER, b""), vtp.Get(A)]) == [vtp.Ok(), vtp.NotFound()]
+        scripts = [["EVAL", SET_SCRIPT, 1, key, SECRET] for key in (OTHER, A, OTHER)]
+        replies = await redis.ask_all(*scripts)
+        assert [reply == "OK" for reply in replies] == [True, False, True]
         moved.rename(log)
 
 

@@ -311,13 +311,13 @@ def test_the_commands_of_locks_and_rate_limiters_never_need_python(forms):
     assert forms.native.table_call_count == 0
 
 
-def test_a_batch_that_reports_its_commands_sees_nothing_of_the_batch_before(forms):
+def test_a_batch_that_reports_its_changes_sees_nothing_of_the_batch_before(forms):
     calls = [call(INCR), command("TIME")]
     forms.compare(calls)
     batch = msgspec.msgpack.decode(message_of(calls), type=Batch)
-    batch.reports_commands, batch.now_ms = True, 5000
+    batch.is_reported, batch.now_ms = True, 5000
     outcome = outcome_of(forms.native, msgspec.msgpack.encode(batch))
-    assert (outcome.replies, outcome.commands) == ([1, [b"5", b"0"]], ((b"INCR", b"k"),))
+    assert (outcome.replies, outcome.changes) == ([1, [b"5", b"0"]], ((b"k",), ()))
     forms.compare(calls)
     assert forms.native.table_call_count == 1
 

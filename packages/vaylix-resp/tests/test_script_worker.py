@@ -343,6 +343,16 @@ async def test_the_server_does_not_trust_the_worker(monkeypatch, name, user, out
         assert trial.values == [b"0", b"secret"]
 
 
+@pytest.mark.parametrize("changes", [((),), ((b"other",),), ((b"k",), (b"k",))])
+async def test_the_worker_cannot_hide_a_write_from_the_audit_log(monkeypatch, changes):
+    answer_with(monkeypatch, Outcome(ONE, writes=(Write(b"k", b"x"),), changes=changes))
+    async with new_trial() as trial:
+        trial.excerpt.is_audited = True
+        (reply,) = await trial.run("return 1")
+        assert isinstance(reply, Error)
+        assert trial.values == [b"0", b"secret"]
+
+
 KEYS = [b"%d" % number for number in range(100)]
 
 

@@ -74,6 +74,7 @@ class Entries:
         # Keys that were written or deleted; `changed` also has those with a new expiry.
         self.replaced: set[bytes] = set()
         self.changed: set[bytes] = set()
+        self._recently_changed: set[bytes] = set()
         # The source and destination of each rename, in order. The result does not depend on them.
         self.moves: list[tuple[bytes, bytes]] = []
         self.last = LastEntries()
@@ -133,17 +134,20 @@ class Entries:
         if expires_at_ms <= self.now_ms:
             self._replace(key, None)
         else:
-            self.current[key] = Entry(entry.content, expires_at_ms)
-            self.changed.add(key)
+            self._change(key, Entry(entry.content, expires_at_ms))
 
     def persist(self, key: bytes) -> bool:
         """Drop the expiry of a key; return whether it had one."""
         entry = self.get(key)
         if entry is None or not entry.expires_at_ms:
             return False
-        self.current[key] = Entry(entry.content, 0)
-        self.changed.add(key)
+        self._change(key, Entry(entry.content, 0))
         return True
+
+    def take_changed(self) -> set[bytes]:
+        """Return the keys that have changed since the last call."""
+        keys, self._recently_changed = self._recently_changed, set()
+        return keys
 
     def check_size(self, value_bytes: int, kind: int = 0) -> None:
         """Raise `Error` if a value of this size may not be stored."""
@@ -163,6 +167,10 @@ class Entries:
                 self.last.keep(key, previous, is_written=is_written)
         if entry is not None:
             self.written_bytes += entry.size
-        self.current[key] = entry
         self.replaced.add(key)
+        self._change(key, entry)
+
+    def _change(self, key: bytes, entry: Entry | None) -> None:
+        self.current[key] = entry
         self.changed.add(key)
+        self._recently_changed.add(key)

@@ -37,6 +37,8 @@ class Excerpt:
                 None if value is None else Entry(content_of(value, item.kind), item.expires_at_ms)
             )
         self.entries = Entries(current, now_ms, value_bytes_max)
+        # Whether the audit log must learn which keys each command or script has changed.
+        self.is_audited = False
 
     @property
     def written_bytes(self) -> int:
@@ -88,8 +90,8 @@ class Excerpt:
                 entry, is_written = entries.last.by_key[key]
                 deleted_last.append(key)
             if entry is None:
-                is_unknown = key not in entries.observed
-                if item is not None and (item.value is not None or is_unknown):
+                is_needed = self.is_audited or key not in entries.observed
+                if item is not None and (item.value is not None or is_needed):
                     deleted.append(key)
                 continue
             is_moved = key in moved and self._has_content(item, entry)

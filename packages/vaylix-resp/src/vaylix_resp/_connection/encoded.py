@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 CUT_BYTES_MAX: Final = 64 * 1024
 # After scripts have run in vain, so many cuts of their connection are left to the reference.
 SKIPPED_CUT_COUNT: Final = 32
+# The same after a script on audited keys, which an attempt refuses. It has wasted less.
+_SKIPPED_AFTER_AUDIT_COUNT: Final = 8
 _ANSWER: Final[type[Answer]] = Answer
 
 
@@ -142,6 +144,8 @@ class CutJob(ScriptJob):
         job, done = owner.reference.adopt(steps, self._release())
         pending = owner.shared.service.new_pending(self.client, job, done)
         pending.username = self.username
+        if pending.is_audited:
+            owner.cuts_to_skip = _SKIPPED_AFTER_AUDIT_COUNT
         return pending
 
     def _release(self) -> Resume:

@@ -9,9 +9,10 @@ from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._direct.translation import direct, is_null_a_miss
 from vaylix_resp._jobs.job import Call, Fixed, Job, Script
 from vaylix_resp._wire.values import NULL_ARRAY, Error, error_of
+from vaylix_server.wire_protocols import WriteAuthor
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
     from vaylix_resp._jobs.job import Step
     from vaylix_resp._wire.values import Value
@@ -29,8 +30,11 @@ class Pending:
     """
 
     __slots__ = (
+        "_authors",
         "_done",
+        "_key_audit",
         "_status",
+        "_unannounced",
         "client",
         "deadline",
         "is_answered",
@@ -53,21 +57,44 @@ class Pending:
         self.deadline = 0.0
         # Whether its reply is decided. The generator that sends it may still have to run.
         self.is_answered = False
-        # Whether it may write a key of `--audit-keys`, and so needs a batch of its own.
+        # Whether it may write a key of `--audit-keys`.
         self.is_audited = False
+        self._key_audit: ServerStatus | None = None
+        # The steps as they were sent, and by their index those of the last attempt that wrote.
+        self._unannounced: Sequence[Step] = ()
+        self._authors: dict[int, WriteAuthor] | None = None
         self._done = done
         self._status = status
 
     def prepare_key_audit(self, status: ServerStatus) -> None:
-        """Keep the commands of a pipeline that may write audited keys apart, and announce them.
+        """Announce a transaction that may write audited keys, which needs a job of its own.
 
-        A batch writes each key once, so commands that share one would share a record.
+        The server knows one announced command at a time, so the others follow with their replies.
         """
         while self.job.may_write and status.audits_any(self.job.keys):
-            if not self.shorten():
-                self.is_audited = True
+            if any(isinstance(step, Job) for step in self.job.steps) and self.shorten():
+                continue
+            self.is_audited, self._key_audit = True, status
+            if self.job.is_exec:
                 announce_writes(status, self.client, self.job)
-                return
+            else:
+                self._unannounced = self.job.steps
+            return
+
+    def authors(self, changes: dict[Step, Sequence[bytes]]) -> list[WriteAuthor]:
+        """Return the commands and transactions that an evaluation has let change keys."""
+        self._authors = authors = {}
+        for index, step in enumerate([self.job] if self.job.is_exec else self.job.steps):
+            queued = step.steps if isinstance(step, Job) else [step]
+            keys = [
+                key
+                for each in queued
+                if not isinstance(each, Fixed)
+                for key in changes.get(each, ())
+            ]
+            if keys:
+                authors[index] = WriteAuthor(self.client, step.name, keys)
+        return list(authors.values())
 
     def authorize(self) -> Iterator[None]:
         """Ask the server about each step. A refusal is that step's reply, or aborts an EXEC."""
@@ -148,6 +175,10 @@ class Pending:
         status = None if self.job.is_exec else self._status
         for index, value in enumerate(values):
             step = steps[index]
+            if self._unannounced and self._key_audit is not None:
+                author = self._authors.get(index) if self._authors else None
+                recorded = author.keys if author is not None and author.is_recorded else ()
+                announce_writes(self._key_audit, self.client, self._unannounced[index], recorded)
             if isinstance(step, Job):
                 results = value if isinstance(value, list) else [value] * len(step.steps)
                 for queued, result in zip(step.steps, results, strict=True):
@@ -200,15 +231,19 @@ def audited(value: Value) -> ErrorReply | None:
     return (value.refusal or _INVALID_COMMAND) if isinstance(value, Error) else None
 
 
-def announce_writes(status: ServerStatus, client: Client, step: Step) -> None:
-    """Tell the server which keys a step is about to write, for `--audit-keys`."""
+def announce_writes(
+    status: ServerStatus, client: Client, step: Step, recorded: Iterable[bytes] = ()
+) -> None:
+    """Tell the server which keys without a record a step may write, for `--audit-keys`."""
     if isinstance(step, Job):
         for queued in step.steps:
-            announce_writes(status, client, queued)
+            announce_writes(status, client, queued, recorded)
     elif not isinstance(step, Fixed) and _may_write(step):
         # COPY only reads its first key.
         keys = step.keys[1:] if step.name == "COPY" else step.keys
-        status.announce_write(client, step.name, keys, is_possible=isinstance(step, Script))
+        skipped = set(recorded)
+        if keys := [key for key in keys if key not in skipped]:
+            status.announce_write(client, step.name, keys, is_possible=isinstance(step, Script))
 
 
 def refusal_of(client: Client, step: Step) -> ErrorReply | None:

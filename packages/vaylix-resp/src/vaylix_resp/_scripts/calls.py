@@ -48,24 +48,29 @@ class PythonRunner:
         batch = _DECODE(message)
         entries = entries_of(batch)
         self.reported = set()
-        reported = self.reported if batch.reports_commands else None
+        reported = self.reported if batch.is_reported and batch.call_count == 1 else None
+        changes: list[tuple[bytes, ...]] = []
         self._commands = commands = ScriptCommands(entries, reported)
         try:
-            replies = self._run_calls(batch, min(count, batch.call_count), commands)
+            replies = self._run_calls(batch, min(count, batch.call_count), commands, changes)
         finally:
             self._commands = None
         # The time to pack large writes must not count against the last script.
         self._set_timer(0)
         seconds = monotonic() - began_at
         writes, moves = tuple(writes_of(entries)), tuple(entries.moves)
-        return [ENCODE(Outcome(replies, tuple(self.reported), writes, seconds, moves))]
+        return [
+            ENCODE(Outcome(replies, tuple(self.reported), writes, seconds, moves, tuple(changes)))
+        ]
 
     def command(self, given: list[bytes]) -> Value:
         """Carry out a command of the running script."""
         assert self._commands is not None
         return self._commands.call(given)
 
-    def _run_calls(self, batch: Batch, count: int, commands: ScriptCommands) -> list[Reply]:
+    def _run_calls(
+        self, batch: Batch, count: int, commands: ScriptCommands, changes: list[tuple[bytes, ...]]
+    ) -> list[Reply]:
         replies: list[Reply] = []
         at, reply_bytes, now = 0, 0, monotonic()
         deadline, armed_at = now + batch.seconds_max, 0.0
@@ -75,6 +80,8 @@ class PythonRunner:
                 self._set_timer(TIMER_SECONDS)
                 armed_at = now
             replies.append(self._run_call(batch, at, commands))
+            if batch.is_reported:
+                changes.append(tuple(commands.entries.take_changed()))
             at += 4 + batch.operands[at + 2] + batch.operands[at + 3]
             reply_bytes += size_of(replies[-1])
             now = monotonic()

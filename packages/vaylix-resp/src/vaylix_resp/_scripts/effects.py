@@ -45,6 +45,23 @@ def check_writes(excerpt: Excerpt, scripts: list[Script], outcome: Outcome) -> N
             raise InvalidResultError
 
 
+def note_changes(scripts: list[Script], outcome: Outcome) -> None:
+    """Set the `changed_keys` of scripts; InvalidResultError unless they explain all writes."""
+    written = {write.key for write in outcome.writes}
+    unexplained = written.copy()
+    if len(outcome.changes) not in (0, len(scripts)):
+        raise InvalidResultError
+    for index, script in enumerate(scripts):
+        # Without a report, no two scripts have a key in common.
+        keys = written.intersection(() if script.is_read_only else script.keys)
+        if outcome.changes:
+            keys.intersection_update(outcome.changes[index])
+        script.changed_keys = list(keys)
+        unexplained -= keys
+    if unexplained:
+        raise InvalidResultError
+
+
 async def check_hashes(outcome: Outcome, turn: Turn) -> None:
     """Raise InvalidResultError for a malformed hash, since readers trust those that are stored."""
     try:

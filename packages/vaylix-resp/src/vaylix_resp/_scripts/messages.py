@@ -54,10 +54,10 @@ class Batch(msgspec.Struct, array_like=True):
     # arguments; the numbers of its keys, from 1; its arguments.
     operands: list[Any]
     call_count: int
-    # These two hold for a batch of one call: SCRIPT LOAD, and a script that needs checks.
-    # They stay the last fields, since the worker chooses its form by the end of the message.
+    # These two stay the last fields, since the worker chooses its form by the end of the message.
     compiles_only: bool
-    reports_commands: bool
+    # Asks for `Outcome.commands` of a single call, or for `Outcome.changes` of several.
+    is_reported: bool
 
 
 class Write(msgspec.Struct, array_like=True, gc=False):
@@ -106,6 +106,8 @@ class Outcome(msgspec.Struct, array_like=True, gc=False):
     seconds: float = 0.0
     # The first renames among the keys of `writes`; see `Entries.moves`.
     moves: Annotated[tuple[tuple[bytes, bytes], ...], msgspec.Meta(max_length=MOVES_MAX)] = ()
+    # For the audit log: the keys that each call has changed.
+    changes: Annotated[tuple[tuple[bytes, ...], ...], msgspec.Meta(max_length=CALLS_MAX)] = ()
 
 
 def command_words_max(key_count: int) -> int:

@@ -6,13 +6,16 @@ dispatcher of the node that has received it, as a request or as the ATOMIC of a 
 A plugin may submit several ATOMICs for one command of its client, or none. If it has announced the
 command, only the ATOMICs that may have changed a key are recorded. The announced keys that are left
 at the end of the command are recorded as not applied.
+
+One ATOMIC may also commit many commands, of several connections. Each is then a `WriteAuthor`, and
+gets the records that it would get alone.
 """
 
 from __future__ import annotations
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST, AuditStatus
@@ -32,13 +35,18 @@ from vaylix_storage.commands import Exec, ExpireAt
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from vaylix_audit import EventTemplate
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.commands.caller import Caller
     from vaylix_server.state.outcomes import Outcome
+    from vaylix_server.wire_protocols import WriteAuthor
 
 _EVENT_TYPE: Final = "key_change"
 _EXEC: Final = vtp.Exec.opcode.name
 _BACKLOG_POLL_SECONDS: Final = 0.01
+_WHOLE: Final = Write(Exec(()), [], None)
+# One record of an ATOMIC with authors: the audit of its connection, its command, user and key.
+_Share: TypeAlias = "tuple[KeyAudit, WriteAuthor | None, str | None, bytes]"
 # The opcodes of the log commands that MULTI and ATOMIC can hold.
 _PART_NAMES: Final = {
     record.logged_as: kind.opcode.name
@@ -57,6 +65,9 @@ class KeyAudit:
         self._announced_name: str | None = None
         # For each announced key without a record: its command, and `is_possible` of `announce`.
         self._announced: dict[bytes, tuple[str, bool]] = {}
+        self._last: tuple[object, EventTemplate] | None = None
+        # Of the submitted ATOMIC, each with the audit of its connection.
+        self.authors: list[tuple[KeyAudit, WriteAuthor]] = []
 
     @property
     def _audited(self) -> KeyCover:
@@ -72,11 +83,15 @@ class KeyAudit:
             return Retry(request, self._call_later)
         action = UNWRITABLE if self._trail.refuses else decide(request)
         record = partial(self._record, request, writes, self._caller.login.username)
+        count = sum(len(write.keys) for write in writes)
+        if self.authors:
+            shares = self._shares_of(writes)
+            record, count = partial(self._record_shares, shares), len(shares)
         if isinstance(action, ErrorReply):
             record(time.monotonic(), action, is_refused=True)
         if not isinstance(action, Submit):
             return action
-        count, started = sum(len(write.keys) for write in writes), time.monotonic()
+        started = time.monotonic()
         self._trail.expected_count += count
 
         def note(outcome: Outcome) -> None:
@@ -107,6 +122,34 @@ class KeyAudit:
             opcode, is_possible = self._announced.pop(key)
             if code is not None or not is_possible:
                 self._add(key, opcode, user, Result.NOT_APPLIED, code)
+
+    def _shares_of(self, writes: list[Write]) -> list[_Share]:
+        written = {key for write in writes for key in write.keys}
+        shares: list[_Share] = [
+            (audit, author, audit._caller.login.username, key)  # noqa: SLF001
+            for audit, author in self.authors
+            for key in sorted(written.intersection(author.keys))
+        ]
+        # A reload of the patterns can leave a key without an author.
+        rest = sorted(written.difference(share[-1] for share in shares))
+        return shares + [(self, None, self._caller.login.username, key) for key in rest]
+
+    @staticmethod
+    def _record_shares(
+        shares: list[_Share], started: float, outcome: Outcome, *, is_refused: bool
+    ) -> None:
+        # The authors have evaluated their conditions, so the result is that of the whole ATOMIC.
+        result, code = result_of(_WHOLE, outcome)
+        is_conflict = isinstance(outcome, AtomicResult) and not outcome.succeeded
+        if is_refused or is_conflict or result is Result.NOT_APPLIED:
+            return
+        latency_ms = round((time.monotonic() - started) * 1000)
+        for audit, author, user, key in shares:
+            name = _EXEC
+            if author is not None:
+                name, author.is_recorded = author.name, True
+            name = audit._announced.pop(key, (name,))[0]  # noqa: SLF001
+            audit._add(key, name, user, result, code, latency_ms=latency_ms)  # noqa: SLF001
 
     def _call_later(self, callback: Callable[[], None]) -> None:
         self._caller.services.loop.call_later(_BACKLOG_POLL_SECONDS, callback)
@@ -172,15 +215,30 @@ class KeyAudit:
             and not self._trail.sample(user, caller.address, _EVENT_TYPE, code)
         ):
             return
+        # A client often repeats a write, and to encode its event takes most of the time.
+        kind = key, opcode, user, result, code, repeat
+        if self._last is None or self._last[0] != kind:
+            self._last = kind, self._template(*kind)
+        occurrence = self._last[1], wall_ms(), request_id, latency_ms
+        self._trail.add(occurrence, is_admitted=result is not Result.NOT_APPLIED)
+
+    def _template(
+        self,
+        key: bytes,
+        opcode: str,
+        user: str | None,
+        result: Result,
+        code: str | None,
+        repeat: Result | None,
+    ) -> EventTemplate:
+        caller = self._caller
         details = {"key": recorded_key(key), "result": result.value, "port": caller.port_name}
         if len(key) > RECORDED_KEY_BYTES_MAX:
             details["key_bytes"] = str(len(key))
         if repeat is not None:
             details["repeat"] = repeat.value
         status = AuditStatus.OK if code is None else AuditStatus.ERROR
-        template = new_template(caller, _EVENT_TYPE, details, user, opcode, status, code)
-        occurrence = template, wall_ms(), request_id, latency_ms
-        self._trail.add(occurrence, is_admitted=result is not Result.NOT_APPLIED)
+        return new_template(caller, _EVENT_TYPE, details, user, opcode, status, code)
 
 
 def _name_of(request: Request, write: Write) -> str:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _BEFORE_REPLIES: Final = b"\x95\xdd"
 _BEFORE_WRITES: Final = b"\x90\xdd"
 _WITH_COUNT: Final = struct.Struct(">2sI").pack
-# The end of a `Batch` that neither `compiles_only` nor `reports_commands`.
+# The end of a `Batch` that neither `compiles_only` nor `is_reported`.
 USUAL_BATCH_END: Final = b"\xc2\xc2"
 
 
