@@ -38,7 +38,6 @@ class CreateUser(CommandBase, frozen=True, gc=False):
         layout=(NAME, TEXT),
         reply=ReplyKind.OK,
         permission="user_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=True, subject="username"),
     )
 
@@ -66,7 +65,6 @@ class AlterUserPassword(CommandBase, frozen=True, gc=False):
         layout=(NAME, TEXT),
         reply=ReplyKind.OK,
         permission="user_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject="username"),
     )
 
@@ -86,7 +84,6 @@ class DropUser(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.OK,
         permission="user_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject="username"),
     )
 
@@ -102,7 +99,6 @@ class CreateRole(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.OK,
         permission="role_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=True, subject="role"),
     )
 
@@ -118,7 +114,6 @@ class DropRole(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.OK,
         permission="role_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject="role"),
     )
 
@@ -134,7 +129,6 @@ class GrantRole(CommandBase, frozen=True, gc=False):
         layout=(NAME, TEXT),
         reply=ReplyKind.OK,
         permission="role_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=True, subject="username"),
     )
 
@@ -151,7 +145,6 @@ class RevokeRole(CommandBase, frozen=True, gc=False):
         layout=(NAME, TEXT),
         reply=ReplyKind.OK,
         permission="role_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject="username"),
     )
 
@@ -173,7 +166,6 @@ class GrantPermission(CommandBase, frozen=True, gc=False):
         layout=(NAME, NAME, NAME),
         reply=ReplyKind.OK,
         permission="role_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=True, subject="role"),
     )
 
@@ -199,7 +191,6 @@ class RevokePermission(CommandBase, frozen=True, gc=False):
         layout=(NAME, NAME, NAME),
         reply=ReplyKind.OK,
         permission="role_admin",
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject="role"),
     )
 
@@ -214,10 +205,8 @@ class ShowUsers(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.SHOW_USERS
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("show users", "List the users"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission="user_admin",
-        queueable=False,
         change=None,
     )
 
@@ -228,10 +217,8 @@ class ShowRoles(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.SHOW_ROLES
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("show roles", "List the roles"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission="role_admin",
-        queueable=False,
         change=None,
     )
 
@@ -245,10 +232,8 @@ class ShowGrants(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.SHOW_GRANTS
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("show grants", "List your own grants"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission=None,
-        queueable=False,
         change=None,
     )
 
@@ -262,7 +247,6 @@ class ShowGrantsForUser(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.ENTRIES,
         permission="user_admin",
-        queueable=False,
         change=None,
     )
 
@@ -278,7 +262,6 @@ class ShowGrantsForRole(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.ENTRIES,
         permission="role_admin",
-        queueable=False,
         change=None,
     )
 
@@ -291,9 +274,7 @@ class WhoAmI(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.WHOAMI
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("whoami", "Show your name and permissions"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission=None,
-        queueable=False,
         change=None,
     )

@@ -375,7 +375,6 @@ class DbSize(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.DBSIZE
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("dbsize", "Count the keys"),
-        layout=(),
         reply=ReplyKind.COUNT,
         permission="read",
         queueable=True,
@@ -389,7 +388,6 @@ class Count(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.COUNT
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("count", "Count the keys"),
-        layout=(),
         reply=ReplyKind.COUNT,
         permission="read",
         queueable=True,
@@ -406,7 +404,6 @@ class List(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.LIST
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("list", "Show all keys and values"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission="read",
         queueable=True,
@@ -420,7 +417,6 @@ class Clear(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.CLEAR
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("clear", "Delete all keys", aliases=("flushdb",)),
-        layout=(),
         reply=ReplyKind.OK,
         permission="clear",
         queueable=True,

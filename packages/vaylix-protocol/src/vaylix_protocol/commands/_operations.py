@@ -19,7 +19,6 @@ class Auth(CommandBase, frozen=True, gc=False):
         layout=(NAME, TEXT),
         reply=ReplyKind.OK,
         permission=None,
-        queueable=False,
         change=None,
     )
 
@@ -52,10 +51,8 @@ class Multi(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.MULTI
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("multi", "Open a transaction"),
-        layout=(),
         reply=ReplyKind.OK,
         permission=None,
-        queueable=False,
         change=Change(Target.CONNECTION, reversible=False, subject=None),
     )
 
@@ -66,10 +63,8 @@ class Exec(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.EXEC
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("exec", "Run the transaction"),
-        layout=(),
         reply=ReplyKind.EXEC_RESULTS,
         permission=None,
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject=None),
     )
 
@@ -80,10 +75,8 @@ class Discard(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.DISCARD
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("discard", "Drop the transaction"),
-        layout=(),
         reply=ReplyKind.OK,
         permission=None,
-        queueable=False,
         change=Change(Target.CONNECTION, reversible=False, subject=None),
     )
 
@@ -94,10 +87,8 @@ class Info(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.INFO
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("info", "Show facts about the server"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission="metrics",
-        queueable=False,
         change=None,
     )
 
@@ -108,10 +99,8 @@ class Metrics(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.METRICS
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("metrics", "Show the counters of the server"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission="metrics",
-        queueable=False,
         change=None,
     )
 
@@ -122,10 +111,8 @@ class MetricsProm(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.METRICS_PROM
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("metrics prom", "Show the counters as Prometheus text"),
-        layout=(),
         reply=ReplyKind.VALUE,
         permission="metrics",
-        queueable=False,
         change=None,
     )
 
@@ -136,10 +123,8 @@ class Health(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.HEALTH
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("health", "Say whether the node is ready"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission=None,
-        queueable=False,
         change=None,
     )
 
@@ -153,10 +138,8 @@ class MaintenanceOn(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_ON
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("maintenance on [reason]", "Start to refuse writes on this node"),
-        layout=(),
         reply=ReplyKind.OK,
         permission="admin",
-        queueable=False,
         change=Change(Target.NODE, reversible=False, subject=None),
     )
 
@@ -167,10 +150,8 @@ class MaintenanceOff(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_OFF
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("maintenance off", "Let this node accept writes again"),
-        layout=(),
         reply=ReplyKind.OK,
         permission="admin",
-        queueable=False,
         change=Change(Target.NODE, reversible=True, subject=None),
     )
 
@@ -181,10 +162,8 @@ class MaintenanceStatus(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_STATUS
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("maintenance status", "Say whether writes are refused"),
-        layout=(),
         reply=ReplyKind.ENTRIES,
         permission=None,
-        queueable=False,
         change=None,
     )
 
@@ -195,10 +174,8 @@ class Save(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.SAVE
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("save", "Take a snapshot"),
-        layout=(),
         reply=ReplyKind.OK,
         permission="snapshot",
-        queueable=False,
         change=Change(Target.NODE, reversible=True, subject=None),
     )
 
@@ -209,10 +186,8 @@ class Snapshot(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.SNAPSHOT
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("snapshot", "Take a snapshot"),
-        layout=(),
         reply=ReplyKind.OK,
         permission="snapshot",
-        queueable=False,
         change=Change(Target.NODE, reversible=True, subject=None),
     )
 
@@ -223,10 +198,8 @@ class Backup(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.BACKUP
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax("backup", "Show a logical dump"),
-        layout=(),
         reply=ReplyKind.VALUE,
         permission="backup",
-        queueable=False,
         change=None,
     )
 
@@ -240,7 +213,6 @@ class BackupTo(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.OK,
         permission="backup",
-        queueable=False,
         change=Change(Target.NODE, reversible=True, subject=None),
     )
 
@@ -256,7 +228,6 @@ class BackupVerify(CommandBase, frozen=True, gc=False):
         layout=(TEXT,),
         reply=ReplyKind.ENTRIES,
         permission="backup",
-        queueable=False,
         change=None,
     )
 
@@ -272,7 +243,6 @@ class BackupVerifyFrom(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.ENTRIES,
         permission="backup",
-        queueable=False,
         change=None,
     )
 
@@ -288,7 +258,6 @@ class Restore(CommandBase, frozen=True, gc=False):
         layout=(TEXT,),
         reply=ReplyKind.COUNT,
         permission="restore",
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject=None),
     )
 
@@ -304,7 +273,6 @@ class RestoreFrom(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.COUNT,
         permission="restore",
-        queueable=False,
         change=Change(Target.DATA, reversible=False, subject=None),
     )
 
@@ -320,7 +288,6 @@ class RestoreCheck(CommandBase, frozen=True, gc=False):
         layout=(TEXT,),
         reply=ReplyKind.COUNT,
         permission="restore",
-        queueable=False,
         change=None,
     )
 
@@ -336,7 +303,6 @@ class RestoreCheckFrom(CommandBase, frozen=True, gc=False):
         layout=(NAME,),
         reply=ReplyKind.COUNT,
         permission="restore",
-        queueable=False,
         change=None,
     )
 
