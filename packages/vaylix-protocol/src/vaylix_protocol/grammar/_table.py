@@ -6,21 +6,20 @@ from the records of the commands, in the order of `Command`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
+from vaylix_protocol._constants import Opcode, ReplyKind
 from vaylix_protocol._spec import Syntax
 from vaylix_protocol.commands import COMMAND_TYPES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from vaylix_protocol._constants import Opcode, ReplyKind
 
-
-@dataclass(frozen=True, slots=True)
-class CommandSpec:
+class CommandSpec(msgspec.Struct, frozen=True):
     """One row of `COMMANDS`, the table of the commands that can be typed.
 
     - `name`: the keywords of the command, in lower case: `get`, `show grants for user`.
