@@ -22,6 +22,7 @@ from vaylix_client import (
     connect,
     errors,
 )
+from vaylix_client._connection.steps import Runtime
 from vaylix_client._locks import lock_clock
 from vaylix_client.contexts import reads_only
 from vaylix_client.testing import Fault, ToyServer
@@ -45,6 +46,12 @@ from vaylix_protocol import (
     ValueGuard,
     error_reply,
 )
+
+
+def set_clock_of_steps(monkeypatch, now):
+    """Replace the clock of operations of several calls. Each call keeps the real one."""
+    for module in ("vaylix_client.aio", "vaylix_client.blocking._client"):
+        monkeypatch.setattr(f"{module}.Runtime", lambda _now, *rest: Runtime(now, *rest))
 
 
 class Faults(dict):
@@ -471,9 +478,7 @@ async def test_an_update_that_always_conflicts_ends_at_the_call_timeout(kind, mo
         return "mine"
 
     async with ToyServer() as server, opened(kind, server.url) as client:
-        clock = SimpleNamespace(monotonic=lambda: 10.0 * len(sent(server)))
-        monkeypatch.setattr("vaylix_client._aio.operations.time", clock)
-        monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
+        set_clock_of_steps(monkeypatch, lambda: 10.0 * len(sent(server)))
         with pytest.raises(errors.ConflictError) as caught:
             await call(client.update, "k", change)
         assert (caught.value.items[0].value, len(sent(server))) == (b"other", 3)
@@ -527,9 +532,7 @@ async def test_an_update_whose_lost_answer_took_all_its_time_is_finished(kind, m
     async with ToyServer() as server, opened(kind, server.url) as client:
         await call(client.set, "k", "0")
         # Only the first attempt is slow, and deadlines stay ahead of the real clock.
-        clock = SimpleNamespace(monotonic=lambda: time.monotonic() + 100 * bool(sent(server)))
-        monkeypatch.setattr("vaylix_client._aio.operations.time", clock)
-        monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
+        set_clock_of_steps(monkeypatch, lambda: time.monotonic() + 100 * bool(sent(server)))
         server.faults = Faults(server, Fault.DROP)
         assert (await call(client.update, "k", increment)).value == b"1"
 
@@ -580,9 +583,7 @@ async def test_a_prefix_is_read_again_until_its_pages_are_one_state(kind, monkey
         assert [item.key for item in items] == [f"p/{n:05}" for n in range(1001)]
         assert items[0].value == items[-1].value == b"1"
         changes = itertools.repeat(True)
-        clock = SimpleNamespace(monotonic=itertools.count(0, 20).__next__)
-        monkeypatch.setattr("vaylix_client._aio.operations.time", clock)
-        monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
+        set_clock_of_steps(monkeypatch, itertools.count(0, 20).__next__)
         with pytest.raises(errors.CallTimeoutError, match="kept changing"):
             await call(client.read_prefix, "p/")
 
