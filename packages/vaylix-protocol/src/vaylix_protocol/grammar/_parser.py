@@ -9,6 +9,7 @@ parser is built from its record.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -234,30 +235,24 @@ def _drop(tokens: Tokens) -> ParsedCommand:
     return c.DropUser(tokens[2]) if keyword == "user" else c.DropRole(tokens[2])
 
 
-def _grant(tokens: Tokens) -> ParsedCommand:
+def _grant_or_revoke(
+    preposition: str,
+    of_role: type[c.GrantRole | c.RevokeRole],
+    of_permission: type[c.GrantPermission | c.RevokePermission],
+    tokens: Tokens,
+) -> ParsedCommand:
+    root, *words = map(fold, tokens)
     if len(tokens) not in (5, 7):
-        raise wrong_arity(FAMILY_USAGE["grant"])
-    match [fold(token) for token in tokens[1:]]:
-        case ["role", _, "to", _]:
-            return c.GrantRole(tokens[2], tokens[4])
-        case ["permission", _, "to", _]:
-            return c.GrantPermission(tokens[2], "*", tokens[4])
-        case ["permission", _, "on", _, "to", _]:
-            return c.GrantPermission(tokens[2], tokens[4], tokens[6])
-    raise bad_option("grant", fold(tokens[1]))
-
-
-def _revoke(tokens: Tokens) -> ParsedCommand:
-    if len(tokens) not in (5, 7):
-        raise wrong_arity(FAMILY_USAGE["revoke"])
-    match [fold(token) for token in tokens[1:]]:
-        case ["role", _, "from", _]:
-            return c.RevokeRole(tokens[2], tokens[4])
-        case ["permission", _, "from", _]:
-            return c.RevokePermission(tokens[2], "*", tokens[4])
-        case ["permission", _, "on", _, "from", _]:
-            return c.RevokePermission(tokens[2], tokens[4], tokens[6])
-    raise bad_option("revoke", fold(tokens[1]))
+        raise wrong_arity(FAMILY_USAGE[root])
+    if words[-2] == preposition:
+        match words[:-2]:
+            case ["role", _]:
+                return of_role(tokens[2], tokens[4])
+            case ["permission", _]:
+                return of_permission(tokens[2], "*", tokens[4])
+            case ["permission", _, "on", _]:
+                return of_permission(tokens[2], tokens[4], tokens[6])
+    raise bad_option(root, words[0])
 
 
 def _show(tokens: Tokens) -> ParsedCommand:
@@ -298,7 +293,7 @@ _CUSTOM: Final[Mapping[str, Parser]] = MappingProxyType(
         "drop": _drop,
         "exit": _positional("exit", c.Exit),
         "getex": parse_getex,
-        "grant": _grant,
+        "grant": partial(_grant_or_revoke, "to", c.GrantRole, c.GrantPermission),
         "help": _positional("help", c.Help),
         "maintenance": _maintenance,
         "metrics": _metrics,
@@ -308,7 +303,7 @@ _CUSTOM: Final[Mapping[str, Parser]] = MappingProxyType(
         "quit": _positional("exit", c.Exit),
         "read": parse_read,
         "restore": _restore,
-        "revoke": _revoke,
+        "revoke": partial(_grant_or_revoke, "from", c.RevokeRole, c.RevokePermission),
         "scan": parse_scan,
         "set": parse_set,
         "show": _show,
