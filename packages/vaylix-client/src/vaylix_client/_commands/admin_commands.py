@@ -6,71 +6,15 @@ None of them can be queued in a transaction.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
+import vaylix_protocol as vtp
 from vaylix_client import _call as reply
 from vaylix_client._call import Call, call_of
 from vaylix_client._commands.command import command
 from vaylix_client.errors import AlreadyExistsError
-from vaylix_protocol import (
-    AlterUserPassword,
-    Backup,
-    BackupTo,
-    BackupVerify,
-    BackupVerifyFrom,
-    CloseClient,
-    ClusterJoin,
-    ClusterMaintenanceOff,
-    ClusterMaintenanceOn,
-    ClusterRemove,
-    CreateRole,
-    CreateUser,
-    DropRole,
-    DropUser,
-    GrantPermission,
-    GrantRole,
-    Health,
-    Info,
-    MaintenanceOff,
-    MaintenanceOn,
-    MaintenanceOnFor,
-    MaintenanceStatus,
-    Metrics,
-    MetricsProm,
-    PauseReplication,
-    PromoteFollower,
-    ReloadSettings,
-    Restore,
-    RestoreCheck,
-    RestoreCheckFrom,
-    RestoreFrom,
-    ResumeReplication,
-    RevokePermission,
-    RevokeRole,
-    Save,
-    SearchAudit,
-    ShowAudit,
-    ShowBackups,
-    ShowClients,
-    ShowCluster,
-    ShowGrants,
-    ShowGrantsForRole,
-    ShowGrantsForUser,
-    ShowLocks,
-    ShowReplication,
-    ShowRoles,
-    ShowSlow,
-    ShowUsers,
-    Snapshot,
-    UnlockUser,
-    WhoAmI,
-)
-
-if TYPE_CHECKING:
-    from vaylix_protocol import Reply
 
 
-def _created_or_existing(answer: Reply) -> None:
+def _created_or_existing(answer: vtp.Reply) -> None:
     with suppress(AlreadyExistsError):
         reply.nothing(answer)
 
@@ -84,19 +28,19 @@ class AdminCommands:
     @staticmethod
     def info() -> Call[dict[str, str]]:
         """Return facts about the server, such as `server.version`."""
-        return call_of(Info(), reply.text_entries)
+        return call_of(vtp.Info(), reply.text_entries)
 
     @command
     @staticmethod
     def metrics() -> Call[dict[str, str]]:
         """Return the metrics of the connected server, by name."""
-        return call_of(Metrics(), reply.text_entries)
+        return call_of(vtp.Metrics(), reply.text_entries)
 
     @command
     @staticmethod
     def metrics_prom() -> Call[str]:
         """Return the metrics of the connected server in the text format of Prometheus."""
-        return call_of(MetricsProm(), reply.text)
+        return call_of(vtp.MetricsProm(), reply.text)
 
     @command
     @staticmethod
@@ -105,31 +49,31 @@ class AdminCommands:
 
         The entry `ready` is `"true"` or `"false"`, and `reason` says why a node is not ready.
         """
-        return call_of(Health(), reply.text_entries)
+        return call_of(vtp.Health(), reply.text_entries)
 
     @command
     @staticmethod
     def whoami() -> Call[dict[str, str]]:
         """Return the `username` of the logged-in user, and its `permissions` on all keys."""
-        return call_of(WhoAmI(), reply.text_entries)
+        return call_of(vtp.WhoAmI(), reply.text_entries)
 
     @command
     @staticmethod
     def save() -> Call[None]:
         """Write a snapshot of all data to the server's disk, and return when it is durable."""
-        return call_of(Save(), reply.nothing)
+        return call_of(vtp.Save(), reply.nothing)
 
     @command
     @staticmethod
     def snapshot() -> Call[None]:
         """Write a snapshot of all data to the server's disk (the same as `save`)."""
-        return call_of(Snapshot(), reply.nothing)
+        return call_of(vtp.Snapshot(), reply.nothing)
 
     @command
     @staticmethod
     def backup() -> Call[str]:
         """Return a dump of all keys, which `restore` accepts."""
-        return call_of(Backup(), reply.text)
+        return call_of(vtp.Backup(), reply.text)
 
     @command
     @staticmethod
@@ -138,7 +82,7 @@ class AdminCommands:
 
         `path` is relative to the server's `--backup-dir`.
         """
-        return call_of(BackupTo(path), reply.nothing)
+        return call_of(vtp.BackupTo(path), reply.nothing)
 
     @command
     @staticmethod
@@ -148,13 +92,13 @@ class AdminCommands:
         Return facts about the dump, such as its number of keys in `entries`. Raise `BackupError` if
         the dump is invalid.
         """
-        return call_of(BackupVerify(dump), reply.text_entries)
+        return call_of(vtp.BackupVerify(dump), reply.text_entries)
 
     @command
     @staticmethod
     def backup_verify_from(path: str) -> Call[dict[str, str]]:
         """Like `backup_verify`, for the file `path` in the server's `--backup-dir`."""
-        return call_of(BackupVerifyFrom(path), reply.text_entries)
+        return call_of(vtp.BackupVerifyFrom(path), reply.text_entries)
 
     @command
     @staticmethod
@@ -163,25 +107,25 @@ class AdminCommands:
 
         Return the number of restored keys.
         """
-        return call_of(Restore(dump), reply.count)
+        return call_of(vtp.Restore(dump), reply.count)
 
     @command
     @staticmethod
     def restore_from(path: str) -> Call[int]:
         """Like `restore`, for the file `path` in the server's `--backup-dir`."""
-        return call_of(RestoreFrom(path), reply.count)
+        return call_of(vtp.RestoreFrom(path), reply.count)
 
     @command
     @staticmethod
     def restore_check(dump: str) -> Call[int]:
         """Return how many keys `restore` would write, without doing it."""
-        return call_of(RestoreCheck(dump), reply.count)
+        return call_of(vtp.RestoreCheck(dump), reply.count)
 
     @command
     @staticmethod
     def restore_check_from(path: str) -> Call[int]:
         """Return how many keys `restore_from` would write."""
-        return call_of(RestoreCheckFrom(path), reply.count)
+        return call_of(vtp.RestoreCheckFrom(path), reply.count)
 
     @command
     @staticmethod
@@ -196,7 +140,7 @@ class AdminCommands:
         `AlreadyExistsError`, unless `exist_ok` is true.
         """
         decode = _created_or_existing if exist_ok else reply.nothing
-        return call_of(CreateUser(username, password), decode)
+        return call_of(vtp.CreateUser(username, password), decode)
 
     @command
     @staticmethod
@@ -209,7 +153,7 @@ class AdminCommands:
         Raise `NotFoundError` if the user does not exist, and `PasswordPolicyError` if the password
         is too weak.
         """
-        return call_of(AlterUserPassword(username, password), reply.nothing)
+        return call_of(vtp.AlterUserPassword(username, password), reply.nothing)
 
     @command
     @staticmethod
@@ -219,7 +163,7 @@ class AdminCommands:
         Raise `NotFoundError` if the user does not exist, and `LastAdminError` if it is the last
         user with the role `admin`.
         """
-        return call_of(DropUser(username), reply.nothing)
+        return call_of(vtp.DropUser(username), reply.nothing)
 
     @command
     @staticmethod
@@ -229,7 +173,7 @@ class AdminCommands:
         If the name is taken, that role keeps its permissions. The call then raises
         `AlreadyExistsError`, unless `exist_ok` is true.
         """
-        return call_of(CreateRole(role), _created_or_existing if exist_ok else reply.nothing)
+        return call_of(vtp.CreateRole(role), _created_or_existing if exist_ok else reply.nothing)
 
     @command
     @staticmethod
@@ -239,13 +183,13 @@ class AdminCommands:
         Raise `NotFoundError` if the role does not exist, and `ProtectedRoleError` for the role
         `admin`.
         """
-        return call_of(DropRole(role), reply.nothing)
+        return call_of(vtp.DropRole(role), reply.nothing)
 
     @command
     @staticmethod
     def grant_role(role: str, username: str) -> Call[None]:
         """Give `role` to a user."""
-        return call_of(GrantRole(role, username), reply.nothing)
+        return call_of(vtp.GrantRole(role, username), reply.nothing)
 
     @command
     @staticmethod
@@ -255,7 +199,7 @@ class AdminCommands:
         Raise `LastAdminError` if no user would keep `admin`, and `ServerError` with SRV-040 if
         there is no such role and the user keeps others.
         """
-        return call_of(RevokeRole(role, username), reply.nothing)
+        return call_of(vtp.RevokeRole(role, username), reply.nothing)
 
     @command
     @staticmethod
@@ -265,7 +209,7 @@ class AdminCommands:
         The first `*` in the pattern stands for any characters. Raise `ServerError` with SRV-040
         if the grant would allow nothing, as `backup` on a pattern other than `*`.
         """
-        return call_of(GrantPermission(permission, pattern, role), reply.nothing)
+        return call_of(vtp.GrantPermission(permission, pattern, role), reply.nothing)
 
     @command
     @staticmethod
@@ -275,37 +219,37 @@ class AdminCommands:
         If the role has no such grant, nothing changes. If another of its grants then gives all or
         a part of that right, raise `ServerError` with SRV-040.
         """
-        return call_of(RevokePermission(permission, pattern, role), reply.nothing)
+        return call_of(vtp.RevokePermission(permission, pattern, role), reply.nothing)
 
     @command
     @staticmethod
     def show_users() -> Call[dict[str, str]]:
         """Return all users with their roles."""
-        return call_of(ShowUsers(), reply.text_entries)
+        return call_of(vtp.ShowUsers(), reply.text_entries)
 
     @command
     @staticmethod
     def show_roles() -> Call[dict[str, str]]:
         """Return the permissions of each role, by the role's name."""
-        return call_of(ShowRoles(), reply.text_entries)
+        return call_of(vtp.ShowRoles(), reply.text_entries)
 
     @command
     @staticmethod
     def show_grants() -> Call[dict[str, str]]:
         """Like `show_grants_for_user`, for the logged-in user."""
-        return call_of(ShowGrants(), reply.text_entries)
+        return call_of(vtp.ShowGrants(), reply.text_entries)
 
     @command
     @staticmethod
     def show_grants_for_user(username: str) -> Call[dict[str, str]]:
         """Return the roles of a user, and their permissions with the key pattern of each."""
-        return call_of(ShowGrantsForUser(username), reply.text_entries)
+        return call_of(vtp.ShowGrantsForUser(username), reply.text_entries)
 
     @command
     @staticmethod
     def show_grants_for_role(role: str) -> Call[dict[str, str]]:
         """Return the permissions of a role, with the key pattern of each."""
-        return call_of(ShowGrantsForRole(role), reply.text_entries)
+        return call_of(vtp.ShowGrantsForRole(role), reply.text_entries)
 
     @command
     @staticmethod
@@ -315,14 +259,14 @@ class AdminCommands:
         While that node is the leader, no write to its cluster succeeds. The error for each refused
         write includes `reason`.
         """
-        asked = MaintenanceOn() if reason is None else MaintenanceOnFor(reason)
+        asked = vtp.MaintenanceOn() if reason is None else vtp.MaintenanceOnFor(reason)
         return call_of(asked, reply.nothing)
 
     @command
     @staticmethod
     def maintenance_off() -> Call[None]:
         """Undo `maintenance_on` at the connected node. `cluster_maintenance_on` stays in effect."""
-        return call_of(MaintenanceOff(), reply.nothing)
+        return call_of(vtp.MaintenanceOff(), reply.nothing)
 
     @command
     @staticmethod
@@ -332,7 +276,7 @@ class AdminCommands:
         If it does, the entry `scope` is `node` after `maintenance_on`, `cluster` after
         `cluster_maintenance_on`, and `node,cluster` after both.
         """
-        return call_of(MaintenanceStatus(), reply.text_entries)
+        return call_of(vtp.MaintenanceStatus(), reply.text_entries)
 
     @command
     @staticmethod
@@ -341,7 +285,7 @@ class AdminCommands:
 
         Each entry has the remaining seconds of the lockout. The locks of `lock` are not listed.
         """
-        return call_of(ShowLocks(), reply.text_entries)
+        return call_of(vtp.ShowLocks(), reply.text_entries)
 
     @command
     @staticmethod
@@ -351,7 +295,7 @@ class AdminCommands:
         Return the number of lockouts ended: a user can have one for each client address, and one
         for all addresses.
         """
-        return call_of(UnlockUser(username), reply.count)
+        return call_of(vtp.UnlockUser(username), reply.count)
 
     @command
     @staticmethod
@@ -362,7 +306,7 @@ class AdminCommands:
         are there if they have something to say. A file with an error changes nothing, and raises
         `ServerError`.
         """
-        return call_of(ReloadSettings(), reply.text_entries)
+        return call_of(vtp.ReloadSettings(), reply.text_entries)
 
     @command
     @staticmethod
@@ -372,7 +316,7 @@ class AdminCommands:
         The key of an entry is the number that `close_client` takes. If the list is too long for
         one reply, a last entry `more` counts the connections that are left out.
         """
-        return call_of(ShowClients(), reply.text_entries)
+        return call_of(vtp.ShowClients(), reply.text_entries)
 
     @command
     @staticmethod
@@ -382,13 +326,13 @@ class AdminCommands:
         The server's `--slow-command-threshold-ms` decides what is slow. The key of an entry is a
         serial number.
         """
-        return call_of(ShowSlow(), reply.text_entries)
+        return call_of(vtp.ShowSlow(), reply.text_entries)
 
     @command
     @staticmethod
     def close_client(number: int) -> Call[bool]:
         """Close the connection `number` of `show_clients`. Return whether it existed."""
-        return call_of(CloseClient(number), reply.flag)
+        return call_of(vtp.CloseClient(number), reply.flag)
 
     @command
     @staticmethod
@@ -398,7 +342,7 @@ class AdminCommands:
         Return the records that follow the number `after`, or without `after` the newest ones.
         `count` says how many: by default 20, and at most 1000.
         """
-        return call_of(ShowAudit(after, count), reply.text_entries)
+        return call_of(vtp.ShowAudit(after, count), reply.text_entries)
 
     @command
     @staticmethod
@@ -422,7 +366,7 @@ class AdminCommands:
         most 1000. Call again with its entry `cursor` until that is empty, also after a page without
         records. The entry `skipped` has a line for each unreadable part or recorded hole.
         """
-        search = SearchAudit(text, is_key, user, with_logins, since_ms, 0, cursor, count)
+        search = vtp.SearchAudit(text, is_key, user, with_logins, since_ms, 0, cursor, count)
         return call_of(search, reply.text_entries)
 
     @command
@@ -433,25 +377,25 @@ class AdminCommands:
         Each entry has the size in bytes. If the dump's manifest file exists, the entry also has
         the time of creation and the number of keys.
         """
-        return call_of(ShowBackups(), reply.text_entries)
+        return call_of(vtp.ShowBackups(), reply.text_entries)
 
     @command
     @staticmethod
     def show_cluster() -> Call[dict[str, str]]:
         """Return the members of the cluster."""
-        return call_of(ShowCluster(), reply.text_entries)
+        return call_of(vtp.ShowCluster(), reply.text_entries)
 
     @command
     @staticmethod
     def cluster_join(node_id: str, address: str) -> Call[None]:
         """Add the node at `address` (`host:port`) to the cluster."""
-        return call_of(ClusterJoin(node_id, address), reply.nothing)
+        return call_of(vtp.ClusterJoin(node_id, address), reply.nothing)
 
     @command
     @staticmethod
     def cluster_remove(node_id: str) -> Call[None]:
         """Remove a node from the cluster. Raise `ServerError` with SRV-040 for an unknown id."""
-        return call_of(ClusterRemove(node_id), reply.nothing)
+        return call_of(vtp.ClusterRemove(node_id), reply.nothing)
 
     @command
     @staticmethod
@@ -460,19 +404,19 @@ class AdminCommands:
 
         The error for each refused write includes `reason`.
         """
-        return call_of(ClusterMaintenanceOn("" if reason is None else reason), reply.nothing)
+        return call_of(vtp.ClusterMaintenanceOn("" if reason is None else reason), reply.nothing)
 
     @command
     @staticmethod
     def cluster_maintenance_off() -> Call[None]:
         """Undo `cluster_maintenance_on`. The `maintenance_on` of a node stays in effect."""
-        return call_of(ClusterMaintenanceOff(), reply.nothing)
+        return call_of(vtp.ClusterMaintenanceOff(), reply.nothing)
 
     @command
     @staticmethod
     def show_replication() -> Call[dict[str, str]]:
         """Return the replication state of the connected node, such as its role and health."""
-        return call_of(ShowReplication(), reply.text_entries)
+        return call_of(vtp.ShowReplication(), reply.text_entries)
 
     @command
     @staticmethod
@@ -482,7 +426,7 @@ class AdminCommands:
         Raise `PromotionDeniedError` if that fails. The node must be a follower that votes in
         elections. The promotion fails if the node does not catch up and win an election in time.
         """
-        return call_of(PromoteFollower(), reply.nothing)
+        return call_of(vtp.PromoteFollower(), reply.nothing)
 
     @command
     @staticmethod
@@ -491,10 +435,10 @@ class AdminCommands:
 
         The pause ends with `resume_replication`, a restart, or the node's election as leader.
         """
-        return call_of(PauseReplication(), reply.nothing)
+        return call_of(vtp.PauseReplication(), reply.nothing)
 
     @command
     @staticmethod
     def resume_replication() -> Call[None]:
         """Undo `pause_replication`: the connected follower applies writes again."""
-        return call_of(ResumeReplication(), reply.nothing)
+        return call_of(vtp.ResumeReplication(), reply.nothing)
