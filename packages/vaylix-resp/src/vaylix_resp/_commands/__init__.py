@@ -2,7 +2,7 @@
 
 from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._direct import Direct, Shape, plain
-from vaylix_resp._commands._direct_hashes import HashShape
+from vaylix_resp._commands._direct_hashes import FIELDS_MAX, HashShape
 from vaylix_resp._commands._entries import (
     LAST_BYTES_MAX,
     TYPE_NAMES,
@@ -19,6 +19,7 @@ from vaylix_resp._commands._table import COMMANDS, DataCommand, find_command
 __all__ = [
     "COMMANDS",
     "DATABASE_COUNT",
+    "FIELDS_MAX",
     "LAST_BYTES_MAX",
     "TYPE_NAMES",
     "DataCommand",

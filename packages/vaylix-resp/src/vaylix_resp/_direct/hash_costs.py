@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import port_commands as port
+from vaylix_resp._commands import FIELDS_MAX
 from vaylix_resp._direct.translation import MAP_COMMANDS, direct
 
 if TYPE_CHECKING:
@@ -29,11 +30,13 @@ _EDITS_PER_COPY: Final = 8
 
 
 def direct_now(arguments: Sequence[bytes], status: ServerStatus) -> Direct | None:
-    """Do as `direct` for this server, except for HGETALL of a hash that may be large."""
+    """Do as `direct` for this server, unless the size of a hash favours an evaluation."""
     found = direct(arguments)
     command = None if found is None else found[0]
     if type(command) is port.MapGet and not command.names:
         return found if is_quick_to_list(status, command.key) else None
+    if type(command) is port.MapSet and len(command.words) > 2 * FIELDS_MAX:
+        return found if (status.value_bytes(command.key) or 0) > _LISTED_BYTES_MAX else None
     return found
 
 
@@ -61,6 +64,8 @@ def is_too_slow(transaction: vtp.Command, status: ServerStatus) -> bool:
                 total += _EDITS_PER_COPY * sizes[part.key]
             total += sizes[part.key]
             if isinstance(part, port.MapSet):
+                if len(part.words) > 2 * FIELDS_MAX:
+                    return True
                 sizes[part.key] += sum(map(len, part.words))
             elif isinstance(part, port.MapAdd):
                 sizes[part.key] += len(part.name)
