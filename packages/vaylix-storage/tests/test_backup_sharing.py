@@ -98,7 +98,7 @@ def test_no_entry_of_a_block_that_has_changed_after_the_check_is_read(tmp_path, 
     }
     (tmp_path / "a").write_bytes(changed[change])
     values = set()
-    with pytest.raises(BackupVerificationError, match="changed while it was read"):  # noqa: PT012
+    with pytest.raises(BackupVerificationError, match="/a: the dump has changed"):  # noqa: PT012
         for chunk in dump.chunks():
             values.update(entry.value for entry in chunk)
     assert values == {bytes(3000)}

@@ -43,8 +43,8 @@ _REQUEST_OVERHEAD_BYTES: Final = 64
 _ENTRY_OVERHEAD_BYTES: Final = 48
 _SCAN_KEYS: Final = 4096
 # So many changes fit the default limits. A refused batch is split.
-_NOT_WRITTEN: Final = vtp.Bool(value=False)
 _CHANGES_MAX: Final = 64
+_NOT_WRITTEN: Final = vtp.Bool(value=False)
 
 
 class Server:

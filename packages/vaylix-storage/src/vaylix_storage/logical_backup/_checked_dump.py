@@ -24,6 +24,7 @@ from vaylix_storage.logical_backup._restore_batches import batches_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from pathlib import Path
 
     from vaylix_storage.commands import Command
     from vaylix_storage.logical_backup._document import (
@@ -61,6 +62,7 @@ class CheckedDump:
         now_ms: int,
         limits: EntryLimits,
         cut_off: type[BackupError] = BackupVerificationError,
+        path: Path | None = None,
     ) -> CheckedDump | None:
         """Check a dump in bounded memory. `blocks` is told whether this is the first reading.
 
@@ -80,7 +82,7 @@ class CheckedDump:
         def same_blocks() -> Iterator[bytes]:
             for block, tag in zip_longest(blocks(False), tags):  # noqa: FBT003
                 if block is None or tag_of(block) != tag:
-                    raise BackupVerificationError(_CHANGED)
+                    raise BackupVerificationError(_CHANGED, path=path)
                 yield block
 
         def chunks() -> Iterator[list[BackupEntry]]:

@@ -239,7 +239,7 @@ class BackupDirectory:
                     yield block
 
         with _naming(path):
-            if (dump := CheckedDump.of_blocks(blocks, now_ms, limits, cut_off)) is None:
+            if (dump := CheckedDump.of_blocks(blocks, now_ms, limits, cut_off, path)) is None:
                 return None
             if sidecar is not None:
                 actual = sidecar_of(dump.header, dump.tally.entry_count, size, digest.hexdigest())
