@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.gather import PendingBatch
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.run import Run, RunOwner
-    from vaylix_storage import Batch
 
     # Each run with its results, or with the one error that answers it.
     _Answered = list[tuple[Run, Sequence[Outcome] | ErrorReply]]
@@ -46,16 +45,6 @@ class Applier:
         self.holds_changes_back = True
         # Applied, and waiting for the ack mode: (last index, runs with results).
         self._unanswered: deque[tuple[int, _Answered]] = deque()
-
-    @property
-    def time_ms(self) -> int:
-        """The stamp of the last applied batch."""
-        return self._machine.last_timestamp_ms
-
-    @property
-    def mode(self) -> str:
-        """The name of the ack mode."""
-        return self._ack_mode.name
 
     @property
     def unanswered_count(self) -> int:
@@ -96,14 +85,6 @@ class Applier:
     def reject(self, runs: list[Run], reply: ErrorReply) -> None:
         """Let runs that change nothing be answered by an error, behind all results before it."""
         self._unanswered.append((0, [(run, reply) for run in runs]))
-
-    def replay(self, batch: Batch) -> None:
-        """Apply a batch for which no client waits here."""
-        self._machine.replay(batch)
-
-    def replace_state(self, state: StateMachine) -> None:
-        """Continue from another state; `state` is of no use afterwards."""
-        self._machine.replace_with(state)
 
     def answer(self) -> None:
         """Answer as far as the ack mode allows."""

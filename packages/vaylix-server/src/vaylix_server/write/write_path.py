@@ -193,7 +193,7 @@ class WritePath(DirectPath):
         In a cluster that is the stamp of the last applied batch, since another leader may continue
         from there.
         """
-        return self.read_time_ms() if self._persister.is_standalone else self._applier.time_ms
+        return self.read_time_ms() if self._is_standalone else self._machine.last_timestamp_ms
 
     def refusal(self) -> ErrorReply | None:
         """Return why this node takes no writes, None if it does."""
@@ -305,7 +305,7 @@ class WritePath(DirectPath):
         proposal = self._pop_committed(batch)
         self.commit_index += batch.count
         if proposal is None:
-            self._applier.replay(batch)
+            self._machine.replay(batch)
             self._turn_ms = max(self._turn_ms, batch.timestamp_ms)
             self._release_reads()
             self._after_batch()
@@ -321,7 +321,7 @@ class WritePath(DirectPath):
 
         Whether it holds the batches of this node that are in flight is unknown.
         """
-        self._applier.replace_state(state)
+        self._machine.replace_with(state)
         self.commit_index = state.last_applied
         self._turn_ms = max(self._turn_ms, state.last_timestamp_ms)
         in_flight, self._in_flight = self._in_flight, deque()
@@ -599,7 +599,7 @@ class WritePath(DirectPath):
         self._after_batch()
 
     def _timeout(self) -> ErrorReply:
-        return error_reply(ErrorCode.ACK_TIMEOUT, n=self.commit_index + 1, mode=self._applier.mode)
+        return error_reply(ErrorCode.ACK_TIMEOUT, n=self.commit_index + 1, mode=self.ack_mode.name)
 
     def _refuse(self, runs: list[Run]) -> None:
         """Answer what came after the failure and was never written."""
