@@ -165,12 +165,12 @@ async def test_writes_behind_a_change_are_authorized_by_it(tmp_path, name, chang
         path, proceed = server.server.services.write_path, threading.Event()
         held = path.between_batches(proceed.wait)
         admin.send(change)
-        while path.gathered_count < 1:
+        while path._gatherer.command_count < 1:
             await asyncio.sleep(0)
         ann.send(vtp.Set(b"ann", b"v"))
         ann.send(vtp.CreateRole("hers"))
         other.send(vtp.Set(b"other", b"v"))
-        while path.gathered_count < 4:
+        while path._gatherer.command_count < 4:
             await asyncio.sleep(0)
         proceed.set()
         await held

@@ -44,4 +44,4 @@ async def test_history_does_not_make_a_snapshot_due_after_a_start(tmp_path):
         snapshotter = server.server.services.snapshotter
         assert await (await server.handshake()).ask(vtp.Set(b"k", b"v")) == vtp.Ok()
         snapshotter.poll()
-        assert (snapshotter.is_busy, snapshotter.last_duration_ms) == (False, None)
+        assert (snapshotter._task, snapshotter.last_duration_ms) == (None, None)

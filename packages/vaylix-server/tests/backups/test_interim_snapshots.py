@@ -48,7 +48,7 @@ class Running:
 
     async def settle(self) -> None:
         self.services.snapshotter.poll()
-        while self.services.snapshotter.is_busy:
+        while self.services.snapshotter._task is not None:
             await asyncio.sleep(0.001)
 
     async def write(self, count: int, value: bytes = bytes(64)) -> None:

@@ -184,7 +184,7 @@ async def test_a_snapshot_that_has_grown_takes_the_space_of_history(tmp_path, di
             services.snapshotter.request()
 
             async def is_done():
-                return not services.snapshotter.is_busy
+                return services.snapshotter._task is None
 
             await until(is_done)
         assert services.metrics.snapshots == 2

@@ -43,7 +43,7 @@ async def log_restore(server: MemoryServer, *commands: log.Command) -> None:
 
 
 def is_busy(server: MemoryServer) -> bool:
-    return server.server.services.snapshotter.is_busy
+    return server.server.services.snapshotter._task is not None
 
 
 @pytest.mark.parametrize("command", [vtp.Save(), vtp.Snapshot()])
@@ -148,12 +148,12 @@ async def test_the_clock_asks_for_a_snapshot(tmp_path: Path) -> None:
         while server.server.services.metrics.snapshots == 0:
             await asyncio.sleep(0.01)
         snapshotter = server.server.services.snapshotter
-        while snapshotter.is_busy:
+        while snapshotter._task is not None:
             await asyncio.sleep(0.01)
         # Nothing has changed since, so there is nothing to do.
         snapshotter._begun_at -= 10
         snapshotter.poll()
-        assert not snapshotter.is_busy
+        assert snapshotter._task is None
 
 
 async def test_a_failing_snapshot_is_reported_and_the_server_continues(
@@ -197,10 +197,10 @@ async def test_a_snapshot_that_failed_by_itself_is_not_tried_again_at_once(
                 assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
                 await asyncio.sleep(0.01)
         snapshotter.poll()
-        assert not snapshotter.is_busy
+        assert snapshotter._task is None
         snapshotter._retry_at = 0.0
         snapshotter.poll()
-        assert snapshotter.is_busy
+        assert snapshotter._task is not None
 
 
 async def test_a_log_that_has_failed_takes_no_snapshot_and_says_why(tmp_path: Path) -> None:

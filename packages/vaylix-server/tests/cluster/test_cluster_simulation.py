@@ -70,7 +70,7 @@ def test_a_write_that_outlives_its_leader_gets_its_real_result() -> None:
         await leader.driver.is_following.wait()
         for _ in range(10):
             assert (await leader.ask(log.Incr(b"refused"))).code == "SRV-037"
-        assert leader.path.in_flight_count == 1, "refusals pile up behind the write"
+        assert len(leader.path._in_flight) == 1, "refusals pile up behind the write"
         nodes = await settle(world)
         assert not isinstance(await write, ErrorReply)
         assert [read_at(node, log.Get(b"k")) for node in nodes] == [b"1"] * 3
@@ -156,7 +156,7 @@ def test_a_slow_commit_lets_more_batches_begin_up_to_a_bound(pause, size, batche
         for _ in range(batches + 2):
             last = leader.ask(log.SetNx(b"k", bytes(size)))
             await asyncio.sleep(pause)
-        assert leader.path.in_flight_count == batches
+        assert len(leader.path._in_flight) == batches
         await settle(world)
         assert await last == [False]
 

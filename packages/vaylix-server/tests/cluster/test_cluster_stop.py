@@ -82,7 +82,10 @@ async def test_a_write_behind_a_full_backlog_does_not_hold_up_the_stop(tmp_path)
 
             async def has_arrived(count=count) -> bool:
                 in_flight = min(count, BATCHES_MAX)
-                return (path.in_flight_count, path.gathered_count) == (in_flight, count - in_flight)
+                return (len(path._in_flight), path._gatherer.command_count) == (
+                    in_flight,
+                    count - in_flight,
+                )
 
             await until(has_arrived)
         await leader.server.stop()

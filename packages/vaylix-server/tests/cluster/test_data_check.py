@@ -184,7 +184,7 @@ async def test_an_automatic_snapshot_waits_for_a_round(tmp_path, monkeypatch):
         index = check._rounds._hasher.index
         assert await leader.ask(vtp.Set(b"k", os.urandom(100_000))) == vtp.Ok()
         services.snapshotter.poll()
-        assert not services.snapshotter.is_busy
+        assert services.snapshotter._task is None
         is_slow = False
         await until_true(lambda: check.digests)
         assert check.digests[-1].index == index

@@ -222,7 +222,7 @@ def test_forwarded_writes_do_not_stop_the_sessions_of_the_leader(monkeypatch) ->
         leader.forwarding.receiver.receive(follower.name, lost[0])
         own = Connection(leader)
         writes.append(own.ask(Incr(b"k")))
-        assert (leader.path.gathered_count, leader.path.is_full) == (6, False)
+        assert (leader.path._gatherer.command_count, leader.path.is_full) == (6, False)
         writes.append(own.ask(Incr(b"k")))
         assert leader.path.is_full
         assert codes(*await asyncio.gather(*writes)) == list(range(1, 8))

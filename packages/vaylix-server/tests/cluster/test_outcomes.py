@@ -248,10 +248,10 @@ def test_a_deposed_leader_keeps_no_forwarded_run_for_a_later_term() -> None:
         third.sync_seconds = 0.02
         write = Connection(follower).ask(Incr(b"k"))
         await asyncio.sleep(0.01)
-        assert leader.path.gathered_count == 1
+        assert leader.path._gatherer.command_count == 1
         await leader.driver.is_following.wait()
         await asyncio.sleep(0.0001)
-        assert leader.path.gathered_count == 0
+        assert leader.path._gatherer.command_count == 0
         assert await write == [1]
 
     served(scenario)

@@ -244,7 +244,7 @@ async def test_rights_are_checked_again_when_the_request_is_applied(tmp_path) ->
         revoke = vtp.RevokePermission("read", "r*", "app")
         for count, (client, command) in enumerate([(admin, revoke), (ann, request)], 1):
             client.send(command)
-            while services.write_path.gathered_count < count:
+            while services.write_path._gatherer.command_count < count:
                 await asyncio.sleep(0)
         is_free.set()
         await busy

@@ -33,7 +33,7 @@ async def test_a_task_waits_for_the_batch_under_way_and_the_next_batch_for_the_t
         while not order:
             await asyncio.sleep(0)
         client.send(vtp.Set(b"k", b"v"))
-        while not write_path.gathered_count:
+        while not write_path._gatherer.command_count:
             await asyncio.sleep(0)
         write_path.when_applied(lambda: order.append("applied"))
         assert order == ["begun"]

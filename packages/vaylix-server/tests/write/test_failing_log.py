@@ -107,7 +107,7 @@ async def test_all_of_a_failed_batch_get_the_same_error_in_the_order_they_wrote(
         backend.log.go_on.clear()
         write_path = server.server.services.write_path
         first.send(vtp.Set(b"first", b"v"))
-        while not write_path.in_flight_count:
+        while not write_path._in_flight:
             await asyncio.sleep(0)
         # Its append is over, its sync is not.
         backend.log.fail, backend.log.spared = call, spared
@@ -123,7 +123,7 @@ async def test_all_of_a_failed_batch_get_the_same_error_in_the_order_they_wrote(
         for number in order:
             clients[number].send(vtp.Incr(b"n"))
             clients[number].send(vtp.Set(b"k", b"v"))
-        while write_path.gathered_count < 10:
+        while write_path._gatherer.command_count < 10:
             await asyncio.sleep(0)
         batches = server.server.services.metrics.write_batches
         backend.log.go_on.set()
@@ -149,13 +149,13 @@ async def test_a_batch_is_one_append_however_many_wrote(tmp_path: Path) -> None:
         backend.log.go_on.clear()
         write_path = server.server.services.write_path
         clients[0].send(vtp.Set(b"first", b"v"))
-        while not write_path.in_flight_count:
+        while not write_path._in_flight:
             await asyncio.sleep(0)
         for client in clients[1:]:
             for number in range(20):
                 client.send(vtp.Set(b"k%d" % number, b"v"))
         metrics = server.server.services.metrics
-        while write_path.gathered_count < 80:
+        while write_path._gatherer.command_count < 80:
             await asyncio.sleep(0)
         backend.log.go_on.set()
         for client in clients[1:]:
@@ -197,7 +197,7 @@ async def test_time_stands_still_for_a_batch_that_is_being_synced(tmp_path: Path
         writes = {b"1" * 16: vtp.Incr(b"counter"), b"2" * 16: vtp.Persist(b"kept")}
         writer.send_bytes(b"".join(map(writer.connection.send_request, writes, writes.values())))
         write_path = server.server.services.write_path
-        while not write_path.in_flight_count:
+        while not write_path._in_flight:
             await asyncio.sleep(0)
         stamp = write_path.read_time_ms()
         while write_path._clock.now() < stamp + 300:
@@ -265,7 +265,7 @@ async def test_a_client_that_vanishes_in_the_middle_harms_nobody(
         for command in pipeline[: position + 1]:
             vanishing.send(command)
         other.send(vtp.Set(b"other", b"v"))
-        while not server.server.services.write_path.in_flight_count:
+        while not server.server.services.write_path._in_flight:
             await asyncio.sleep(0)
         for _ in range(10):
             await asyncio.sleep(0)
@@ -289,7 +289,7 @@ async def test_a_reply_too_large_for_its_client_ends_that_connection_only(tmp_pa
         backend.log.go_on.clear()
         for command in (vtp.Set(b"a", b"1"), vtp.Get(b"big"), vtp.Ping(), vtp.Set(b"b", b"2")):
             client.send(command)
-        while not server.server.services.write_path.in_flight_count:
+        while not server.server.services.write_path._in_flight:
             await asyncio.sleep(0)
         backend.log.go_on.set()
         assert await client.receive() == Ok()
@@ -357,7 +357,7 @@ async def test_gets_behind_a_slow_write_are_bounded_and_keep_their_order(tmp_pat
         # On a busy machine, the session needs several turns to reach its bound.
         while session.replies.weight < SESSION_WEIGHT_MAX:
             await asyncio.sleep(0)
-        while not server.server.services.write_path.in_flight_count:
+        while not server.server.services.write_path._in_flight:
             await asyncio.sleep(0)
         weight = session.replies.weight
         backend.log.go_on.set()
@@ -448,7 +448,7 @@ async def test_what_an_ack_mode_holds_back_is_answered_when_the_server_stops(
     async with serve_in_memory(tmp_path, settings, extra_plugins=[Never()]) as server:
         client = await server.handshake()
         client.send(vtp.Set(b"k", b"v"))
-        while not server.server.services.write_path.unanswered_count:
+        while not server.server.services.write_path._applier.unanswered_count:
             await asyncio.sleep(0)
         stopping = asyncio.ensure_future(server.server.stop())
         reply = await client.receive()
@@ -465,7 +465,7 @@ async def test_what_an_ack_mode_holds_back_is_answered_before_what_fails_behind_
     async with serve_in_memory(tmp_path, settings, extra_plugins=[backend, Never()]) as server:
         client = await server.handshake()
         client.send(vtp.Set(b"k", b"held back"))
-        while not server.server.services.write_path.unanswered_count:
+        while not server.server.services.write_path._applier.unanswered_count:
             await asyncio.sleep(0)
         assert backend.log is not None
         backend.log.fail = "sync"

@@ -104,7 +104,7 @@ class Owner:
         self._path.submit(run)
 
     def settle(self, run: Run, results: list[Result]) -> None:
-        self.was_persisting.append(bool(self._path.in_flight_count))
+        self.was_persisting.append(bool(self._path._in_flight))
         self.outcomes.append(results_of(run, results))
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
@@ -165,7 +165,7 @@ class Lab:
     async def begin(self, owner: Owner, *commands: log.Command) -> Run:
         """Submit the first batch and wait until it is on its way."""
         run = owner.submit(*commands)
-        while not self.path.in_flight_count:
+        while not self.path._in_flight:
             await asyncio.sleep(0)
         return run
 
@@ -215,10 +215,10 @@ async def test_a_batch_starts_early_once_gathering_takes_half_a_sync(
     lab = Lab(sync_seconds)
     owner = Owner(lab.path)
     owner.submit(*MANY[:count])
-    assert lab.path.in_flight_count == 0, "one run never starts by itself"
+    assert len(lab.path._in_flight) == 0, "one run never starts by itself"
     let_pass(gathered_seconds)
     owner.submit(log.Set(b"b", b"2"))
-    assert (lab.path.in_flight_count, lab.path.gathered_count) == (
+    assert (len(lab.path._in_flight), lab.path._gatherer.command_count) == (
         (1, 0) if starts else (0, count + 1)
     )
     assert owner.outcomes == [], "nobody is called back while it submits"
@@ -288,7 +288,7 @@ async def test_the_only_client_waits_for_no_turn_and_two_clients_share_a_read_in
             await asyncio.sleep(0)
         asked.pop()(1)
         assert not asked
-        assert not lab.path.gathered_count
+        assert not lab.path._gatherer.command_count
         await asyncio.sleep(0)
         return is_at_once
 
@@ -379,7 +379,7 @@ async def test_a_task_that_is_queued_behind_a_failure_does_not_run(what: str) ->
         owner.submit(*MANY)
         let_pass(0.001)
         owner.submit(*MANY)
-        assert lab.path.in_flight_count == 1
+        assert len(lab.path._in_flight) == 1
     queued = lab.path.between_batches(lambda: ran.append(True))
     has_ended = threading.Event()
     lab.persister._log_thread.submit(has_ended.set, lambda _: None)

@@ -215,11 +215,6 @@ class Snapshotter:
         """The spare disk space that an uncompressed snapshot would leave; may be negative."""
         return self._disk.spare_bytes - self._state_bytes
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether a snapshot is being taken, or disk space being freed."""
-        return self._task is not None
-
     def poll(self) -> None:
         """Begin a snapshot that is due, and poll the disk; to be called regularly."""
         self._disk.poll(self._loop.time())

@@ -148,21 +148,6 @@ class WritePath(DirectPath):
         return self._machine.semantics_version
 
     @property
-    def gathered_count(self) -> int:
-        """How many commands wait for the next batch."""
-        return self._gatherer.command_count
-
-    @property
-    def in_flight_count(self) -> int:
-        """How many batches wait for their commit."""
-        return len(self._in_flight)
-
-    @property
-    def unanswered_count(self) -> int:
-        """How many applied batches the ack mode holds back."""
-        return self._applier.unanswered_count
-
-    @property
     def has_stale_reads(self) -> bool:
         """Whether this node is a follower, and answers reads at once."""
         return not self._is_standalone and self.read_gate.is_open
