@@ -35,9 +35,6 @@ class RegisteredSession(OpenConnection, Protocol):
     def awaits_client(self) -> bool:
         """Return whether nothing can be done until the client sends or reads more."""
 
-    def abort(self) -> None:
-        """Close at once."""
-
 
 class SessionRegistry:
     """Gives slots to connections. All methods run on the loop's thread.
