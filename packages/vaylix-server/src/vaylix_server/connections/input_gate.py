@@ -11,22 +11,12 @@ and share one read and one sync.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     import asyncio
 
 _KEPT_BYTES_MAX: Final = 64 * 1024
-
-
-class Receiver(Protocol):
-    """The session, as its gate sees it."""
-
-    def data_received(self, data: bytes) -> None:
-        """Process input."""
-
-    def eof_received(self) -> bool:
-        """Process the end of the input."""
 
 
 class InputGate:
@@ -35,7 +25,7 @@ class InputGate:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._transport: asyncio.Transport | None = None
-        self._receiver: Receiver | None = None
+        self._receiver: asyncio.Protocol | None = None
         # While this is set, the session passes its input to `keep`.
         self.is_lazy = False
         self._may_be_lazy = True
@@ -45,7 +35,7 @@ class InputGate:
         self.kept = b""
         self._has_kept_eof = False
 
-    def open(self, transport: asyncio.Transport, receiver: Receiver) -> None:
+    def open(self, transport: asyncio.Transport, receiver: asyncio.Protocol) -> None:
         """Take a transport that is being read."""
         self._transport, self._receiver = transport, receiver
 
