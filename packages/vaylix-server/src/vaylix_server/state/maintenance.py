@@ -24,14 +24,10 @@ class SetMaintenance(msgspec.Struct, frozen=True, array_like=True):
     reason: str
 
 
-_DECODE_MAINTENANCE: Final = msgspec.msgpack.Decoder(SetMaintenance).decode
+# Raises `msgspec.DecodeError` on anything else.
+decode_maintenance: Final = msgspec.msgpack.Decoder(SetMaintenance).decode
 
 
 def encode_maintenance(change: SetMaintenance) -> bytes:
     """Encode the payload of a MAINTENANCE batch."""
     return msgspec.msgpack.encode(change)
-
-
-def decode_maintenance(payload: bytes) -> SetMaintenance:
-    """Decode it; raises `msgspec.DecodeError` on anything else."""
-    return _DECODE_MAINTENANCE(payload)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -24,13 +24,10 @@ class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     node_id: str | None = None
 
 
-_DECODE_REPORT: Final = msgspec.json.Decoder(RestoreReport).decode
-
-
 def read_restore_report(data_dir: Path) -> RestoreReport | None:
     """Return the report of a directory; None unless it was restored from a continuous backup."""
     try:
-        return _DECODE_REPORT((data_dir / REPORT_NAME).read_bytes())
+        return msgspec.json.decode((data_dir / REPORT_NAME).read_bytes(), type=RestoreReport)
     except (OSError, msgspec.MsgspecError):
         return None
 
