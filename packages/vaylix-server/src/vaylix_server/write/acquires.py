@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from vaylix_server.write.run import unbounded
 from vaylix_storage.commands import Atomic, Bounded, RevisionGuard
 
 if TYPE_CHECKING:
     from vaylix_server.write.run import Run
-    from vaylix_storage.commands import Command
 
 
 _ATOMIC_TAG: Final = int(Atomic.__struct_config__.tag or 0)
@@ -22,7 +22,7 @@ def atomics_of(run: Run) -> list[Atomic]:
     span = run.span
     if span is not None and _ATOMIC_TAG not in span.tags():
         return []
-    commands = map(_unbounded, run.commands if span is None else span.commands())
+    commands = map(unbounded, run.commands if span is None else span.commands())
     return [each for each in commands if isinstance(each, Atomic)]
 
 
@@ -33,12 +33,8 @@ def make_fail(run: Run, acquire: Atomic, key: bytes) -> None:
     run.spell_out()
     # No write has caused this conflict, so none should be held back for the next attempt.
     run.reservation_id = 0
-    for old in [each for each in run.commands if _unbounded(each) == acquire]:
+    for old in [each for each in run.commands if unbounded(each) == acquire]:
         # Both lists get one object, since `sources` compares them by identity.
         new = replace(old, command=failing) if isinstance(old, Bounded) else failing
         for commands in (run.commands, run.logged):
             commands[:] = [new if each is old else each for each in commands]
-
-
-def _unbounded(command: Command) -> Command:
-    return command.command if isinstance(command, Bounded) else command

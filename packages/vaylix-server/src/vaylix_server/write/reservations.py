@@ -21,8 +21,9 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorReply
+from vaylix_server.write.run import unbounded
 from vaylix_storage import AtomicResult
-from vaylix_storage.commands import Atomic, Bounded
+from vaylix_storage.commands import Atomic
 from vaylix_storage.operations import is_write, keys_of
 
 if TYPE_CHECKING:
@@ -42,8 +43,7 @@ class _Reservation:
     """Stands in for the owner of the attempt that reserves, to learn its outcome."""
 
     def __init__(self, run: Run, end: Callable[[_Reservation], None]) -> None:
-        command = run.commands[0]
-        command = command.command if isinstance(command, Bounded) else command
+        command = unbounded(run.commands[0])
         self.keys = {guard.key for guard in command.guards} if type(command) is Atomic else set()
         self.id = run.reservation_id
         self._owner = run.owner

@@ -188,7 +188,8 @@ class Run:
     @property
     def last_kind(self) -> type[object]:
         """The type of the last command."""
-        return _kind_of(self.commands[-1]) if self.span is None else KINDS[self.span.last_tag]
+        span = self.span
+        return type(unbounded(self.commands[-1])) if span is None else KINDS[span.last_tag]
 
     def kinds(self) -> dict[type[object], int]:
         """Return how many commands there are of each type, with the parts of `ExecEach`."""
@@ -280,5 +281,6 @@ def fail_overdue(runs: list[Run], now: float, reply: ErrorReply) -> None:
         owner.flush()
 
 
-def _kind_of(command: Command) -> type[object]:
-    return type(command.command if isinstance(command, Bounded) else command)
+def unbounded(command: Command) -> Command:
+    """Return a command without the bound on its reply."""
+    return command.command if isinstance(command, Bounded) else command
