@@ -112,8 +112,7 @@ class Snapshotter:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._settings = settings
-        self._snapshots = storage.snapshots
-        snapshots = storage.snapshots
+        self._snapshots = snapshots = storage.snapshots
         self._interim = snapshots if isinstance(snapshots, InterimSnapshotPort) else None
         self._storage, self._storage_log = storage, storage.log
         self._machine = machine
@@ -347,9 +346,7 @@ class Snapshotter:
 
     def _refuse_waiting(self, why: str) -> None:
         waiting, self._waiting = self._waiting, []
-        for done in waiting:
-            if not done.done():
-                done.set_exception(StorageError(why))
+        _answer(waiting, StorageError(why))
 
     async def _serve_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
@@ -479,12 +476,11 @@ class Snapshotter:
             section = ""
             writing: asyncio.Future[None] | None = None
             while (chunk := state.next_chunk()) is not None:
-                name, plain, count = chunk
                 if writing is not None:
                     await writing
                 self._iteration_lock.check(state.meta.index)
-                writing = self._in_thread(_add(writer, name, plain, count, is_new=name != section))
-                section = name
+                writing = self._in_thread(partial(_add, writer, *chunk, is_new=chunk[0] != section))
+                section = chunk[0]
                 # Requests that came meanwhile have their turn before the next chunk.
                 await asyncio.sleep(0)
             if writing is not None:
@@ -545,15 +541,10 @@ def _next_pause(seconds: float) -> float:
     return min(2 * seconds or RETRY_SECONDS, _BACKOFF_MAX * RETRY_SECONDS)
 
 
-def _add(
-    writer: SnapshotSink, section: str, plain: bytes, count: int, *, is_new: bool
-) -> Callable[[], None]:
-    def add() -> None:
-        if is_new:
-            writer.begin_section(section)
-        writer.add(plain, count)
-
-    return add
+def _add(writer: SnapshotSink, section: str, plain: bytes, count: int, *, is_new: bool) -> None:
+    if is_new:
+        writer.begin_section(section)
+    writer.add(plain, count)
 
 
 def _answer(waiting: list[asyncio.Future[None]], failure: Exception | None) -> None:
