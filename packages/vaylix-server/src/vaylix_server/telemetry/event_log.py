@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 import traceback
+from contextlib import suppress
 from typing import TextIO
 
 from vaylix_protocol import without_credentials
@@ -144,15 +145,12 @@ class BackgroundLog(EventLog):
                 self._changed.wait_for(lambda: self._pending)
                 text = "".join(self._pending)
                 self._pending.clear()
-            try:
-                if self._descriptor is None:
-                    self._stream.write(text)
-                    self._stream.flush()
-                else:
-                    write_lines(self._descriptor, text.encode(encoding, errors))
-            except OSError:
+            if self._descriptor is None:
+                super()._write(text)
+            else:
                 # A closed pipe or a full disk: the server goes on without its log.
-                pass
+                with suppress(OSError):
+                    write_lines(self._descriptor, text.encode(encoding, errors))
             with self._changed:
                 self._pending_characters -= len(text)
                 self._changed.notify_all()
