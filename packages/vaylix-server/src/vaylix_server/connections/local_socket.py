@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.services import Services
     from vaylix_server.connections.registry import SessionRegistry
-    from vaylix_server.settings import Settings
 
 
 SOCKET_NAME: Final = "server.sock"
@@ -49,7 +48,8 @@ async def open_local_socket(
         )
         return None
     path = Path(settings.local_socket or settings.data_dir / SOCKET_NAME)
-    opens_data = _opens_data(settings)
+    # Whether a client of the socket may do more than ask for health.
+    opens_data = settings.local_socket is not None or settings.has_key_in_data_dir
     rights = Rights.everything() if opens_data else Rights(())
 
     def make_session(uid: int) -> asyncio.Protocol:
@@ -79,11 +79,6 @@ async def open_local_socket(
             f"with --local-socket {path} it gives all rights",
         )
     return local
-
-
-def _opens_data(settings: Settings) -> bool:
-    """Return whether a client of the socket may do more than ask for health."""
-    return settings.local_socket is not None or settings.has_key_in_data_dir
 
 
 class LocalSocket:

@@ -214,11 +214,6 @@ class Run:
         if callback is not None:
             self.watchers = (*self.watchers, (len(self.commands) - 1, callback))
 
-    def notify_watchers(self, outcomes: Sequence[Outcome]) -> None:
-        """Pass its outcome to each callback of `watch`."""
-        for position, callback in self.watchers:
-            callback(outcomes[position])
-
     def add_write(self, request_id: bytes, command: Command, command_bytes: int) -> None:
         """Append a command that is logged."""
         self._append(request_id, command)
