@@ -24,7 +24,7 @@ class SetMaintenance(msgspec.Struct, frozen=True, array_like=True):
     reason: str
 
 
-# Raises `msgspec.DecodeError` on anything else.
+# Raises `msgspec.DecodeError` for any other payload than that of a MAINTENANCE batch.
 decode_maintenance: Final = msgspec.msgpack.Decoder(SetMaintenance).decode
 
 
