@@ -95,7 +95,7 @@ async def test_servers_that_have_starved_write_in_turn_and_without_a_retry(
         await call
     calls, logged = [], log.stat().st_size
     with psycopg.connect(url) as winner:
-        winner.execute(locks.TAKE_TURN.sql)
+        winner.execute(locks.TAKE_TURN[1].sql)
         winner.execute("UPDATE vaylix_entries SET value = 'w'")
         for number, store in enumerate(stores):
             calls.append(asyncio.create_task(store.transact([b"a"], partial(append, number))))
@@ -108,22 +108,31 @@ async def test_servers_that_have_starved_write_in_turn_and_without_a_retry(
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("is_revoked", [False, True], ids=["stalled", "revoked"])
-async def test_a_write_that_gets_no_turn_goes_on(postgres: Postgres, is_revoked: bool) -> None:
-    url, role = postgres.new_database(), f"without_turn_{is_revoked:d}"
+@pytest.mark.parametrize(
+    ("name", "obstacle"),
+    [
+        ("stalled", "SELECT"),
+        ("revoked", "REVOKE ALL ON FUNCTION pg_advisory_xact_lock(bigint) FROM PUBLIC"),
+        ("hurried", "ALTER ROLE without_turn_hurried SET statement_timeout = '1s'"),
+    ],
+)
+async def test_a_write_that_gets_no_turn_goes_on(postgres, name, obstacle):
+    url, role = postgres.new_database(), f"without_turn_{name}"
     await write(owner := PostgresStore(url), {b"a": ENTRY})
     await owner.close()
     postgres.execute(
         f"CREATE ROLE {role} LOGIN",
         f"GRANT ALL ON vaylix_entries, vaylix_care, vaylix_revisions TO {role}",
-        *["REVOKE ALL ON FUNCTION pg_advisory_xact_lock(bigint) FROM PUBLIC"] * is_revoked,
+        "REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC",
+        obstacle,
         url=url,
     )
     store = PostgresStore(url.replace("user=vaylix", f"user={role}"))
     store._contended_until = math.inf
     with psycopg.connect(url) as stalled:
-        stalled.execute(locks.TAKE_TURN.sql)
+        stalled.execute(locks.TAKE_TURN[1].sql)
         await write(store, {b"b": ENTRY})
+    assert store._turnless_until > 0
     assert (await store.read([b"b"])).entries == {b"b": ENTRY}
     await store.close()
 

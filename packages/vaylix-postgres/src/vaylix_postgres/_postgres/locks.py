@@ -37,16 +37,13 @@ LIMITS: Final = (
     # A server that vanishes in a transaction would keep its locks until TCP times out.
     Statement(b"SET LOCAL idle_in_transaction_session_timeout = '5s'"),
 )
-# Those who wait for a row race for it, but this lock is granted in order. It protects no data, so a
-# write goes on without it if its holder has stalled, or if the role may not take it.
-TAKE_TURN: Final = Statement(
-    b"""
-DO $$ BEGIN
-    SET LOCAL lock_timeout = '3s';
-    PERFORM pg_advisory_xact_lock(
-        x'7661796d00000000'::bigint | 'vaylix_care'::regclass::oid::bigint);
-EXCEPTION WHEN lock_not_available OR insufficient_privilege OR feature_not_supported THEN NULL;
-END $$"""
+# Those who wait for a row race for it, but this lock is granted in order. It protects no data.
+TAKE_TURN: Final = (
+    Statement(b"SET LOCAL lock_timeout = '3s'"),
+    Statement(
+        b"SELECT pg_advisory_xact_lock("
+        b"x'7661796d00000000'::bigint | 'vaylix_care'::regclass::oid::bigint)"
+    ),
 )
 # In ms, as the URL, the role or the database sets it; 0 for no limit.
 CONFIGURED_TIMEOUT: Final = Statement(
