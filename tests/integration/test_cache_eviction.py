@@ -2,6 +2,7 @@
 
 import re
 import urllib.request
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -12,6 +13,7 @@ from vaylix_client.blocking import connect
 from vaylix_server.app.eviction import Evictor
 from vaylix_server.testing import ServerProcess
 from vaylix_storage.encoded import IS_NATIVE
+from vaylix_storage.internal import SHARD_COUNT
 
 pytestmark = pytest.mark.usefixtures("compared_nodes")
 
@@ -84,6 +86,21 @@ async def test_a_node_that_begins_to_evict_keeps_the_keys_that_it_serves(
             await store(first)
         await until(is_trimmed)
         assert await leader.ask(vtp.Del(popular)) == vtp.CountReply(len(popular))
+
+
+def test_all_caches_share_one_round_of_aging_in_a_tick():
+    services = MagicMock()
+    table = services.keyspace.table
+    table.cache_sizes = {b"%d/" % number: 1024 for number in range(8)}
+    table.quotas, table.entry_count = tuple(table.cache_sizes.items()), 0
+    table.count_shard.return_value = 0
+    services.snapshotter.written_bytes = 0
+    evictors = [Evictor(services, prefix) for prefix in table.cache_sizes]
+    services.snapshotter.written_bytes = 10**9
+    for evictor in evictors:
+        evictor._excess_bytes = lambda: -1024
+        evictor._tick()
+    assert table.eviction_candidates.call_count == SHARD_COUNT
 
 
 @pytest.mark.medium
