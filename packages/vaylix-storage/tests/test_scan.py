@@ -285,7 +285,7 @@ def test_a_call_visits_a_bounded_number_of_keys() -> None:
     assert page.keys == []
     assert page.cursor != 0
     page = keyspace.scan(0, None, 10**9, NOW)
-    assert VISITS_MAX <= len(page.keys) < VISITS_MAX + 10
+    assert VISITS_MAX - 20 < len(page.keys) < VISITS_MAX + 10
     assert len(scan_all(keyspace, b"key:1*")) == sum(
         str(number).startswith("1") for number in range(3 * VISITS_MAX)
     )
@@ -308,13 +308,22 @@ def test_a_page_orders_only_the_shards_at_its_ends(monkeypatch, pattern):
     assert len(ordered) < len(keys) // 20
 
 
+def test_a_long_page_ends_between_two_shards_and_a_short_one_has_its_count():
+    keyspace = keyspace_of([b"key:%d" % number for number in range(20_000)])
+    pages = [keyspace.scan(0, None, count, NOW) for count in range(1000, 1010)]
+    assert all(980 < len(page.keys) <= 1010 for page in pages)
+    assert {_scan.position_at(page.cursor) % 2**40 for page in pages} == {0}
+    counts = range(1, 30)
+    assert [len(keyspace.scan(0, None, count, NOW).keys) for count in counts] == list(counts)
+
+
 def test_the_cursor_of_a_restricted_user_costs_one_position(monkeypatch):
     keys = sorted((b"key:%d" % number for number in range(10_000)), key=position_of)
     keyspace, hashed = keyspace_of(keys), []
     monkeypatch.setattr(_scan, "position_of", lambda key: hashed.append(key) or position_of(key))
     for behind in (0, 1):
         cursor = _scan.cursor_at(position_of(keys[50]) + behind)
-        assert keyspace.scan(cursor, None, 500, NOW).keys == sorted(keys[50 + behind :][:500])
+        assert keyspace.scan(cursor, None, 200, NOW).keys == sorted(keys[50 + behind :][:200])
     assert hashed == [keys[50]] * 2
 
 
@@ -386,7 +395,7 @@ def test_all_scans_of_a_transaction_share_one_bound() -> None:
         assert isinstance(rest, ScanPage)
         assert len(whole.keys) > 0.9 * VISITS_MAX or whole.cursor == 0
         if transactions == 0:
-            assert rest.keys == [], "the first has used the bound up"
+            assert len(whole.keys) + len(rest.keys) <= VISITS_MAX, "they share the bound"
             assert keyspace.scan(rest.cursor, None, 10, NOW) == keyspace.scan(0, None, 10, NOW)
         seen += whole.keys
         cursor, transactions = whole.cursor, transactions + 1

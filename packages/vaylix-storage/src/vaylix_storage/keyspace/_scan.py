@@ -77,7 +77,7 @@ def scan_page(
             first = start if start > shard_index << _SHARD_SHIFT else 0
             keys, shard_index = _shards_from(table, shard_index, 0 if first else page.step_keys)
             end = page.add(keys, first)
-        if end is None and shard_index < SHARD_COUNT and page.is_full:
+        if end is None and shard_index < SHARD_COUNT and page.ends_before(shard_index):
             end = shard_index << _SHARD_SHIFT
         if end is not None:
             return ScanPage(cursor_at(end), sorted(page.found)), page.visits
@@ -104,6 +104,11 @@ class _Page:
     def is_full(self) -> bool:
         return len(self.found) >= self._wanted or self.visits >= self._visits_max
 
+    def ends_before(self, shard_index: int) -> bool:
+        """Return whether the page is full, or is long and had better not split this shard."""
+        found, count = len(self.found), self._table.count_in(shard_index)
+        return self.is_full or found >= max(self._wanted - count + 1, 2 * count, _STEP_KEYS_MAX)
+
     @property
     def step_keys(self) -> int:
         """How many keys to list next: as many as the page lacks, or as it has left out so far."""
@@ -123,8 +128,8 @@ class _Page:
 
     def _add_all(self, keys: list[bytes]) -> bool:
         """Visit all of the keys if the page has room for them. They then need no order."""
-        longest = max(map(len, keys))
-        cost = len(keys) * (1 + (longest >> _VISIT_SHIFT) + (longest >> self._glob.cost_shift))
+        size = len(b"".join(keys)) // len(keys)
+        cost = len(keys) * (1 + (size >> _VISIT_SHIFT) + (size >> self._glob.cost_shift))
         if len(self.found) + len(keys) > self._wanted or self.visits + cost > self._visits_max:
             return False
         self.visits += cost
