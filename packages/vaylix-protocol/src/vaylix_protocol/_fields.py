@@ -17,6 +17,7 @@ from vaylix_protocol._primitives import (
     write_i64,
     write_key16,
     write_key32,
+    write_keys16,
     write_text16,
     write_text32,
     write_u16,
@@ -143,8 +144,9 @@ def _read_keys(reader: Reader) -> tuple[bytes, ...]:
 
 
 def _write_keys(keys: tuple[bytes, ...]) -> bytes:
-    parts = [write_key16(key) if type(key) is bytes else KEY.write(key) for key in keys]
-    return write_u16(len(keys)) + b"".join(parts)
+    is_plain = set(map(type, keys)) == {bytes}
+    data = write_keys16(keys) if is_plain else b"".join([KEY.write(key) for key in keys])
+    return write_u16(len(keys)) + data
 
 
 def _read_pairs(reader: Reader) -> tuple[tuple[bytes, bytes], ...]:

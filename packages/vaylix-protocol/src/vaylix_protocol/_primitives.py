@@ -17,7 +17,8 @@ _U32: Final = struct.Struct(">I")
 _U64: Final = struct.Struct(">Q")
 _I64: Final = struct.Struct(">q")
 # The encoded lengths of usual keys. A lookup is faster than packing, most of all when compiled.
-_SHORT_LENGTHS: Final = [_U16.pack(length) for length in range(256)]
+_SHORT_MAX: Final = 255
+_SHORT_LENGTHS: Final = [_U16.pack(length) for length in range(_SHORT_MAX + 1)]
 
 
 def check_utf8(data: bytes) -> bytes:
@@ -89,7 +90,9 @@ class Reader:
 
     def u32(self) -> int:
         """Read a number of 32 bits."""
-        return int.from_bytes(self.read(4), "big")
+        # Compiled, this takes a fraction of the time of `int.from_bytes`.
+        data = self.read(4)
+        return data[0] << 24 | data[1] << 16 | data[2] << 8 | data[3]
 
     def u64(self) -> int:
         """Read a number of 64 bits."""
@@ -106,15 +109,19 @@ class Reader:
             raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
         return value == 1
 
-    def key16(self) -> bytes:
-        """Read UTF-8 with a length of 16 bits, as bytes."""
+    def bytes16(self) -> bytes:
+        """Read bytes with a length of 16 bits."""
         # Without further calls, since a batch has hundreds of keys.
         body, start = self._body, self._position + 2
         stop = start + (body[start - 2] << 8 | body[start - 1]) if start <= len(body) else start
         if stop > len(body):
             raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
         self._position = stop
-        key = body[start:stop]
+        return body[start:stop]
+
+    def key16(self) -> bytes:
+        """Read UTF-8 with a length of 16 bits, as bytes."""
+        key = self.bytes16()
         return key if key.isascii() else check_utf8(key)
 
     def key32(self) -> bytes:
@@ -176,10 +183,21 @@ def write_value(data: bytes) -> bytes:
 
 def write_key16(key: bytes) -> bytes:
     """Write UTF-8 with a length of 16 bits; TRN-012 if it is not UTF-8, TRN-008 if too long."""
-    if key.isascii() and len(key) < len(_SHORT_LENGTHS):
+    if key.isascii() and len(key) <= _SHORT_MAX:
         return _SHORT_LENGTHS[len(key)] + key
     _check_own_utf8(key)
     return write_u16(len(key)) + key
+
+
+def write_keys16(keys: tuple[bytes, ...]) -> bytes:
+    """Do as `write_key16` for each key, with one check for all of the usual ones."""
+    if not b"".join(keys).isascii():
+        return b"".join([write_key16(key) for key in keys])
+    parts: list[bytes] = []
+    for key in keys:
+        parts.append(_SHORT_LENGTHS[len(key)] if len(key) <= _SHORT_MAX else write_u16(len(key)))
+        parts.append(key)
+    return b"".join(parts)
 
 
 def write_key32(key: bytes) -> bytes:
