@@ -290,13 +290,13 @@ def test_the_blocking_client_gives_typed_results() -> None:
 def test_a_scan_asks_for_large_pages_unless_it_is_given_a_count():
     with toy_server_thread() as server, blocking.connect(server.url) as client:
         list(client.scan()), list(client.scan(count=0))
-        assert server.received[-2:] == [Scan(0, None, 1000), Scan(0, None, 0)]
+        assert server.received[-2:] == [Scan(0, None, 4000), Scan(0, None, 0)]
 
 
 async def test_a_scan_of_the_asyncio_client_asks_for_large_pages():
     async with ToyServer() as server, await vaylix_client.connect(server.url) as client:
         assert [key async for key in client.scan()] == []
-        assert server.received[-1] == Scan(0, None, 1000)
+        assert server.received[-1] == Scan(0, None, 4000)
 
 
 def _batches_give_pending_results(tx: Transaction) -> None:

@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from vaylix_client._item import Sum
 
 # The default page of `scan()`. With a server's default of 10, round trips would take all the time.
-SCAN_KEYS: Final = 1000
+SCAN_KEYS: Final = 4000
 
 
 def _set(
