@@ -396,13 +396,14 @@ def test_all_scans_of_a_transaction_share_one_bound() -> None:
         assert len(whole.keys) > 0.9 * VISITS_MAX or whole.cursor == 0
         if transactions == 0:
             assert len(whole.keys) + len(rest.keys) <= VISITS_MAX, "they share the bound"
-            assert keyspace.scan(rest.cursor, None, 10, NOW) == keyspace.scan(0, None, 10, NOW)
+            following = keyspace.scan(rest.cursor, None, 100 - len(rest.keys), NOW).keys
+            assert sorted(rest.keys + following) == keyspace.scan(0, None, 100, NOW).keys
         seen += whole.keys
         cursor, transactions = whole.cursor, transactions + 1
         if cursor == 0:
             break
     assert sorted(seen) == sorted(keys)
-    assert transactions == 3
+    assert transactions == 4
 
 
 def test_a_scan_behind_a_transaction_has_a_bound_of_its_own() -> None:
