@@ -191,13 +191,12 @@ def write_key16(key: bytes) -> bytes:
 
 def write_keys16(keys: tuple[bytes, ...]) -> bytes:
     """Do as `write_key16` for each key, with one check for all of the usual ones."""
-    if not b"".join(keys).isascii():
-        return b"".join([write_key16(key) for key in keys])
     parts: list[bytes] = []
     for key in keys:
         parts.append(_SHORT_LENGTHS[len(key)] if len(key) <= _SHORT_MAX else write_u16(len(key)))
         parts.append(key)
-    return b"".join(parts)
+    data = b"".join(parts)
+    return data if data.isascii() else b"".join([write_key16(key) for key in keys])
 
 
 def write_key32(key: bytes) -> bytes:
