@@ -35,7 +35,8 @@ def scan_all(
     cursor = 0
     while True:
         page = keyspace.scan(cursor, pattern, count, now_ms)
-        assert page.keys == sorted(page.keys)
+        if len(page.keys) <= 256 or cursor == page.cursor == 0:
+            assert page.keys == sorted(page.keys)
         found += page.keys
         cursor = page.cursor
         if cursor == 0:
@@ -193,7 +194,7 @@ def test_a_scan_that_an_older_release_began_goes_on() -> None:
         expected = sorted(key for key in keys if crc32(key) >= cursor)
         for lower in (0, 12346):
             page = keyspace.scan(cursor << 32 | lower, None, 1000, NOW)
-            assert page.keys == expected
+            assert sorted(page.keys) == expected
 
 
 def test_the_order_of_a_crowded_shard_is_kept_and_not_made_for_each_page() -> None:
@@ -306,6 +307,13 @@ def test_a_page_orders_only_the_shards_at_its_ends(monkeypatch, pattern):
     found = scan_all(keyspace, pattern, 1000)
     assert sorted(found) == sorted(filter(Glob(pattern or b"*").matches, keys))
     assert len(ordered) < len(keys) // 20
+
+
+def test_a_page_is_sorted_if_it_is_short_or_the_whole_scan():
+    keys = sorted(b"key:%d" % number for number in range(3000))
+    keyspace = keyspace_of(keys)
+    assert keyspace.scan(0, None, 4000, NOW) == ScanPage(0, keys)
+    assert sorted(scan_all(keyspace, count=256)) == keys
 
 
 def test_a_long_page_ends_between_two_shards_and_a_short_one_has_its_count():

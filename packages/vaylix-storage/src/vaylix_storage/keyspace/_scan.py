@@ -45,6 +45,8 @@ _SEARCH_SHIFT: Final = 6
 _SAME_POSITION_VISITS_MAX: Final = 2 * VISITS_MAX
 # Small shards are listed together, up to so many keys. No shard of that size is crowded.
 _STEP_KEYS_MAX: Final = 256
+# A longer page is sorted only if it is the whole scan. To sort takes as long as all the rest.
+_SORTED_KEYS_MAX: Final = 256
 _SHARD_SHIFT: Final = POSITION_BITS - SHARD_BITS
 _CURSOR_MAX: Final = (1 << 53) - 1
 # Of the distance that a page has covered, a restricted cursor keeps so many leading bits.
@@ -69,7 +71,8 @@ def scan_page(
         return postponed(cursor), 0
     page = _Page(table, pattern, count, now_ms, visits_max)
     shard_index = table.next_filled(start >> _SHARD_SHIFT)
-    while shard_index < SHARD_COUNT:
+    end: int | None = None
+    while shard_index < SHARD_COUNT and end is None:
         if (order := table.order_of(shard_index)) is not None:
             end = page.add_in_order(_iterate(order, start))
             shard_index = table.next_filled(shard_index + 1)
@@ -79,9 +82,9 @@ def scan_page(
             end = page.add(keys, first)
         if end is None and shard_index < SHARD_COUNT and page.ends_before(shard_index):
             end = shard_index << _SHARD_SHIFT
-        if end is not None:
-            return ScanPage(cursor_at(end), sorted(page.found)), page.visits
-    return ScanPage(0, sorted(page.found)), page.visits
+    if len(page.found) <= _SORTED_KEYS_MAX or (not start and end is None):
+        page.found.sort()
+    return ScanPage(0 if end is None else cursor_at(end), page.found), page.visits
 
 
 class _Page:
