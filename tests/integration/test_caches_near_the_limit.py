@@ -20,7 +20,7 @@ async def test_one_node_near_its_limit_shrinks_the_cache_until_it_has_memory(
         shares = nodes[0].server.services.cluster.status.cache_shares()
         return min([memory.cache_pressure.share, *shares]) == 1
 
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 985 * 10**6)
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", lambda: 985 * 10**6)
     settings = {"memory_quotas": "c/*=80000:evict", "max_memory_bytes": 10**10}
     async with LocalCluster(tmp_path, **settings) as cluster:
         nodes = await cluster.roles()
@@ -42,7 +42,7 @@ async def test_a_read_replica_near_its_limit_shrinks_no_cache(tmp_path, monkeypa
         reports = leader.server.services.cluster._reports.recent()
         return "r" in reports and reports["r"].cache_share < 1
 
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 985 * 10**6)
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", lambda: 985 * 10**6)
     settings = {"memory_quotas": "c/*=80000:evict", "max_memory_bytes": 10**10}
     async with LocalCluster(tmp_path, 1, **settings) as cluster:
         (leader,) = await cluster.roles()

@@ -65,7 +65,7 @@ async def test_every_dump_of_a_server_has_a_checksum_that_every_reader_compares(
 async def test_what_a_full_server_held_fits_it_once_it_is_empty(tmp_path, monkeypatch):
     # The process does not shrink when keys are removed.
     held = [10 * MB]
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: held[0])
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", lambda: held[0])
     async with serve_in_memory(tmp_path, Settings(max_memory_bytes=12_900_000)) as server:
         client, memory = await server.login(), server.server.services.memory
         memory.poll()

@@ -182,7 +182,7 @@ async def test_a_prefix_is_limited_like_a_key_and_refused_in_a_transaction(tmp_p
 
 async def test_an_index_beyond_the_memory_limit_is_not_begun(tmp_path, monkeypatch) -> None:
     held = [10**8 - 1000]
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: held[0])
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", lambda: held[0])
     settings = Settings(disable_auth=True, max_memory_bytes=10**8)
     async with serve_in_memory(tmp_path, settings) as server:
         client = await server.handshake()

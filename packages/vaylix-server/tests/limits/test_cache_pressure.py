@@ -31,7 +31,7 @@ class Process:
 @pytest.fixture
 def process(monkeypatch):
     process = Process()
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", process.held_bytes)
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", process.held_bytes)
     monkeypatch.setattr("vaylix_server.app.live_settings.container_limit", lambda: LIMIT)
     monkeypatch.setattr(housekeeping, "TICK_SECONDS", 0.005)
     monkeypatch.setattr(cache_pressure, "STEP_SECONDS", 3600)

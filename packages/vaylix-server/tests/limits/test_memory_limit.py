@@ -14,8 +14,9 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok, reasons
-from vaylix_server.limits.memory import container_limit, held_bytes
+from vaylix_server.limits.memory import container_limit
 from vaylix_server.settings import Settings
+from vaylix_server.system.platform import resident_bytes
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import ENTRY_OVERHEAD_BYTES, Keyspace
 
@@ -25,7 +26,7 @@ MIB = 1024 * 1024
 @pytest.mark.medium
 async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path, monkeypatch):
     """The limit is a little above what the process holds already."""
-    measured = held_bytes()
+    measured = resident_bytes()
     settings = Settings(max_memory_bytes=measured + 64 * MIB)
 
     def measure_until_the_limit():
@@ -33,10 +34,10 @@ async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path
         # then be below the limit again, and the server would rightly accept writes.
         nonlocal measured
         if measured < settings.max_memory_bytes:
-            measured = held_bytes()
+            measured = resident_bytes()
         return measured
 
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", measure_until_the_limit)
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", measure_until_the_limit)
     async with serve_in_memory(tmp_path, settings) as server:
         client = await server.login()
         memory = server.server.services.memory
@@ -80,7 +81,7 @@ def test_the_estimate_for_a_key_is_close_to_what_it_takes():
 def held(monkeypatch):
     """What the process seems to hold, in a container whose limit gives it 10 MiB."""
     held = [0]
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: held[0])
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", lambda: held[0])
     monkeypatch.setattr("vaylix_server.app.live_settings.container_limit", lambda: 10 * MIB)
     return held
 
@@ -142,12 +143,12 @@ async def test_above_the_limit_growth_ends_when_the_process_rises(tmp_path, held
 BURST = """
 import asyncio, pathlib, sys
 import vaylix_protocol as vtp
-from vaylix_server.limits.memory import held_bytes
+from vaylix_server.system.platform import resident_bytes
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
 async def main():
-    settings = Settings(disable_auth=True, max_memory_bytes=held_bytes() + (60 << 20))
+    settings = Settings(disable_auth=True, max_memory_bytes=resident_bytes() + (60 << 20))
     async with serve_in_memory(pathlib.Path(sys.argv[1]), settings) as server:
         client = await server.handshake()
         # The blocks that stay keep the heap from shrinking at its top.
@@ -252,7 +253,7 @@ def resize(tmp_path, monkeypatch):
         await asyncio.wait_for(was_read.wait(), 60)
 
     monkeypatch.setattr("vaylix_server.app.live_settings.container_limit", read_limit)
-    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: 500 * MIB)
+    monkeypatch.setattr("vaylix_server.app.composition.resident_bytes", lambda: 500 * MIB)
     monkeypatch.setattr("vaylix_server.app.housekeeping.CONTAINER_POLL_SECONDS", 0)
     return resize
 
