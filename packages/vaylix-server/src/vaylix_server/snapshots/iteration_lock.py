@@ -34,7 +34,6 @@ class IterationLock:
     def __init__(self, storage: Storage) -> None:
         self._snapshots = storage.snapshots
         self._lock = asyncio.Lock()
-        self._pause = GcPause()
         # Ends an iteration that runs without the lock, and yields to any other.
         self.cancel_background: Callable[[], None] | None = None
         # A due snapshot waits for the end of that iteration, so no further one may begin.
@@ -51,7 +50,7 @@ class IterationLock:
         async with self._lock:
             if self.cancel_background is not None:
                 self.cancel_background()
-            with self._pause:
+            with GcPause():
                 yield
 
     def is_replaced(self, index: int) -> bool:
@@ -67,9 +66,3 @@ class IterationLock:
         """
         if self.is_replaced(index):
             raise StateReplacedError
-
-    @asynccontextmanager
-    async def gc_paused(self) -> AsyncIterator[None]:
-        """For work that builds large containers, but does not iterate over the keys."""
-        with self._pause:
-            yield

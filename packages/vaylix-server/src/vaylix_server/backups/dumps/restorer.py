@@ -15,6 +15,7 @@ from vaylix_protocol import KEY_BYTES_MAX, CountReply, ErrorCode, ErrorReply, Re
 from vaylix_server.access import Permission
 from vaylix_server.backups.dumps.ends import authorize_again
 from vaylix_server.limits.allocator import Trimmer
+from vaylix_server.snapshots.gc_tuning import GcPause
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
 from vaylix_storage.commands import RestoreCommit
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_server.backups.dumps.ends import Client
     from vaylix_server.backups.dumps.space import DumpSpace
     from vaylix_server.limits.memory import MemoryLimit
-    from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.state.outcomes import Outcome
     from vaylix_server.write.write_path import WritePath
@@ -59,7 +59,6 @@ class Restorer:
         *,
         machine: StateMachine,
         write_path: WritePath,
-        iteration_lock: IterationLock,
         memory: MemoryLimit,
         space: DumpSpace,
         history_bytes: Callable[[], int] | None,
@@ -69,7 +68,6 @@ class Restorer:
     ) -> None:
         self._machine = machine
         self._write_path = write_path
-        self._iteration_lock = iteration_lock
         self._memory = memory
         self._space = space
         self._history_bytes = history_bytes
@@ -141,20 +139,22 @@ class Restorer:
         if (refusal := authorize_again(client, Permission.RESTORE)) is not None:
             return refusal
         principal = client.login.principal
-        async with self._lock, self._iteration_lock.gc_paused():
-            result = await self.refusal(dump) or await self._advance_revisions(
-                dump.header, principal
-            )
-            if isinstance(result, ErrorReply):
-                return result
-            batches = dump.batches(self._new_id())
-            while commands := await asyncio.to_thread(next, batches, None):
-                result = await self._submit(commands, principal)
+        async with self._lock:
+            # The restore builds large containers.
+            with GcPause():
+                result = await self.refusal(dump) or await self._advance_revisions(
+                    dump.header, principal
+                )
                 if isinstance(result, ErrorReply):
                     return result
-                if isinstance(result, CommandFailure):
-                    detail = "the restore was aborted before it was complete; try again"
-                    return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=detail)
+                batches = dump.batches(self._new_id())
+                while commands := await asyncio.to_thread(next, batches, None):
+                    result = await self._submit(commands, principal)
+                    if isinstance(result, ErrorReply):
+                        return result
+                    if isinstance(result, CommandFailure):
+                        detail = "the restore was aborted before it was complete; try again"
+                        return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=detail)
         assert isinstance(result, int)
         return CountReply(result)
 
