@@ -16,7 +16,7 @@ from vaylix_storage import Tag as StoredTag
 from vaylix_storage.internal import item_bytes, make_item
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Sequence
+    from collections.abc import Coroutine, Sequence
 
     from vaylix_server.interfaces import PrefixPage, PrefixStore
     from vaylix_server.write.engine.path import EnginePath
@@ -34,18 +34,9 @@ _T = TypeVar("_T")
 class EnginePrefixes:
     """For the loop's thread only. After each page, `refresh_users` makes the rights as new."""
 
-    def __init__(
-        self,
-        store: PrefixStore,
-        path: EnginePath,
-        *,
-        refresh_users: Callable[[], Coroutine[None, None, None]],
-        on_trouble: Callable[[BaseException], None],
-    ) -> None:
+    def __init__(self, store: PrefixStore, path: EnginePath) -> None:
         self._store = store
         self._path = path
-        self._refresh_users = refresh_users
-        self._on_trouble = on_trouble
         self._slots = asyncio.Semaphore(READS_MAX)
         # The reads whose query has not begun; at most one for each connection.
         self._queued: dict[ReadPrefix, asyncio.Task[ItemPage | ErrorReply]] = {}
@@ -69,7 +60,7 @@ class EnginePrefixes:
 
     async def refresh_users(self) -> ErrorReply | None:
         """Make the rights as new as the tags that were read; return the error, if there is one."""
-        return await self._in_time(self._refresh_users())
+        return await self._in_time(self._path.refresh_users())
 
     async def _fetch_page(self, command: ReadPrefix) -> ItemPage:
         prefix, bytes_max = command.prefix, command.reply_bytes_max
@@ -82,7 +73,7 @@ class EnginePrefixes:
             del self._queued[command]
         try:
             found = await self._store.read_prefix(prefix, start, count, bytes_max)
-            await self._refresh_users()
+            await self._path.refresh_users()
         finally:
             self._slots.release()
         return _page_of(found, bytes_max)
@@ -97,7 +88,7 @@ class EnginePrefixes:
         except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
             # The slow or damaged prefix of one client must not take the server out of a balancer.
             if not isinstance(error, TimeoutError | UnreadableValueError):
-                self._on_trouble(error)
+                self._path.on_trouble(error)
             return self._path.unavailable(error)
 
 

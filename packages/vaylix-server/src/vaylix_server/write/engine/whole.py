@@ -41,20 +41,12 @@ _T = TypeVar("_T")
 class EngineKeyspace:
     """For the loop's thread. Each call follows all that was submitted, and raises `ReplyError`.
 
-    `refresh_users` makes the rights as new as the data, so that `authorize` sees each change.
+    It makes the rights as new as the data, so that `authorize` sees each change.
     """
 
-    def __init__(
-        self,
-        store: WholeStore,
-        path: EnginePath,
-        refresh_users: Callable[[], Coroutine[None, None, None]],
-        timeout_seconds: float,
-    ) -> None:
+    def __init__(self, store: WholeStore, path: EnginePath) -> None:
         self.store = store
-        self._timeout_seconds = timeout_seconds
         self._path = path
-        self._refresh_users = refresh_users
         self._counting = asyncio.Lock()
         self._replacing = asyncio.Lock()
 
@@ -113,7 +105,7 @@ class EngineKeyspace:
     async def _turn_to_replace(self) -> AsyncIterator[None]:
         """Wait as long as any write. A CLEAR must not run long after its client has given up."""
         try:
-            async with timeouts.timeout(self._timeout_seconds):
+            async with timeouts.timeout(self._path.timeout_seconds):
                 await self._replacing.acquire()
         except TimeoutError:
             raise EngineUnavailableError(BEING_REPLACED) from None
@@ -123,7 +115,7 @@ class EngineKeyspace:
             self._replacing.release()
 
     async def _check(self, authorize: Authorize) -> None:
-        await _in_time(self._path, self._refresh_users())
+        await _in_time(self._path, self._path.refresh_users())
         if (refusal := authorize()) is not None:
             raise ReplyError(refusal)
 
