@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
+from vaylix_protocol.clients import listed_name
 from vaylix_server.access import Permission
+from vaylix_server.ports.checked_requests import checked_name
+from vaylix_server.ports.encoded_client import NativeClient
 from vaylix_server.wire_protocols import ServerStatus
 from vaylix_storage import ENTRY_OVERHEAD_BYTES
+from vaylix_storage.encoded import IS_NATIVE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -95,11 +99,14 @@ class LiveStatus(ServerStatus):
 
     def name_client(self, client: Client, name: str) -> None:
         """See `ServerStatus`."""
-        cast("CodecClient", client).rename(name)
+        cast("CodecClient", client).caller.name = listed_name(name)
 
     def encoded_client(self, client: Client) -> EncodedClient | None:
         """See `ServerStatus`."""
-        return cast("CodecClient", client).encoded()
+        if not IS_NATIVE or self._services.engine is not None:
+            return None
+        own = cast("CodecClient", client)
+        return NativeClient(own.caller, own.pause, own.dispatcher.audit)
 
     def record_miss(self, client: Client, name: str) -> None:
         """See `ServerStatus`."""
@@ -107,11 +114,13 @@ class LiveStatus(ServerStatus):
 
     def audit_clear(self, client: Client, name: str) -> None:
         """See `ServerStatus`."""
-        cast("CodecClient", client).audit_clear(name)
+        own = cast("CodecClient", client)
+        if (audit := own.dispatcher.audit) is not None:
+            audit.sample(own.caller.login.username, checked_name(name), None)
 
     def announce_flush(self, client: Client, database: int) -> None:
         """See `ServerStatus`."""
-        cast("CodecClient", client).announce_flush(database)
+        cast("CodecClient", client).caller.flushed_database = f"{database:d}"
 
     def audits_any(self, keys: Iterable[bytes]) -> bool:
         """See `ServerStatus`."""
@@ -122,12 +131,14 @@ class LiveStatus(ServerStatus):
         self, client: Client, name: str, keys: Iterable[bytes], *, is_possible: bool = False
     ) -> None:
         """See `ServerStatus`."""
-        cast("CodecClient", client).announce_write(name, keys, is_possible=is_possible)
+        if (audit := cast("CodecClient", client).dispatcher.key_audit) is not None:
+            audit.announce(checked_name(name), keys, is_possible=is_possible)
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""
-        rights = cast("CodecClient", client).rights
-        if rights is None:
+        login = cast("CodecClient", client).caller.login
+        login.refresh_rights()
+        if (rights := login.rights) is None:
             return False
         cover = rights.cover(permission if permission == "monitor" else Permission(permission))
         return cover is not None and cover.has_prefix(prefix)
