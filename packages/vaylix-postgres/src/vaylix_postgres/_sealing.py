@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_postgres._connection import Statement
+from vaylix_postgres._connection import Statement, first_column
 from vaylix_server.interfaces import EngineSetupError, EngineUnavailableError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-
-    from psycopg.pq.abc import PGresult
 
     from vaylix_postgres._connection import Connection
     from vaylix_storage import Entry
@@ -52,14 +50,9 @@ def require_form(table: bytes, *, is_sealed: bool) -> None:
         )
 
 
-def keys_of(found: PGresult) -> list[bytes]:
-    """Return the wrapped copies of the data key from the result of `LIST_KEYS`."""
-    return [found.get_value(row, 0) or b"" for row in range(found.ntuples)]
-
-
 async def key_change(connection: Connection, kept: bytes, added: bytes | None) -> Statement:
     """Return the write that changes the copies, within a serializable transaction."""
     (found,) = await connection.run(LIST_KEYS)
-    if kept not in keys_of(found):
+    if kept not in first_column(found):
         raise EngineUnavailableError("another command has just removed this key file")
     return Statement(_REMOVE_OTHER_KEYS, (kept,)) if added is None else Statement(ADD_KEY, (added,))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_postgres._connection import Statement
+from vaylix_postgres._connection import Statement, first_column
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -53,18 +53,12 @@ async def apply_upgrade(
         name, first, last = table, [b"BEGIN"], b"COMMIT"
     else:
         name, first, last = table + b"_new", [], b"ALTER TABLE %b_new RENAME TO %b" % (table, table)
-    grants = await grants_to_writers(connection, dialect, name)
+    (writers,) = await connection.run(dialect.statement(dialect.writers))
     for sql in (*first, *upgrade.statements):
         await connection.run(Statement(sql.replace(table, name)))
     if copies_access:
         await dialect.copy_access(connection, name, to_all=False)
-    for sql in grants:
-        await connection.run(Statement(sql))
+    grant = b"GRANT SELECT, INSERT, UPDATE, DELETE ON %b TO " % name
+    for role in first_column(writers):
+        await connection.run(Statement(grant + role))
     await connection.run(*connection.make_durable, Statement(last))
-
-
-async def grants_to_writers(connection: Connection, dialect: Dialect, table: bytes) -> list[bytes]:
-    """Return the statements that open a table to the roles that may write entries."""
-    (roles,) = await connection.run(dialect.statement(dialect.writers))
-    grant = b"GRANT SELECT, INSERT, UPDATE, DELETE ON %b TO " % table
-    return [grant + (roles.get_value(row, 0) or b"") for row in range(roles.ntuples)]
