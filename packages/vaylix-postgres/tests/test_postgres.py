@@ -14,7 +14,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_postgres import PostgresStore, _store, vaylix_data_engines
-from vaylix_postgres._postgres import dialect, sweep
+from vaylix_postgres._postgres import dialect, revisions
 from vaylix_server.settings import Settings
 from vaylix_server.testing import (
     ENGINE_CHECKS,
@@ -244,11 +244,8 @@ async def test_the_sweep_reads_no_key_that_is_still_alive(postgres: Postgres) ->
     await store.transact(keys, lambda _: dict.fromkeys(keys, Entry(b"v", 1, 2**60)))
     await store.close()
     with psycopg.connect(url) as connection:
-        *before, removal = (
-            *dialect.Postgres.begin_write[1:],
-            *sweep.sweep_statements(dialect.Postgres()),
-        )
-        for statement in before:
+        removal = dialect.Postgres().statement(dialect._REMOVE_EXPIRED % revisions.NOW)
+        for statement in (*dialect.Postgres.begin_write[1:], *dialect._BEGIN_SWEEP):
             connection.execute(statement.sql)
         plan = connection.execute(b"EXPLAIN ANALYZE " + removal.sql).fetchall()
     assert "Rows Removed" not in str(plan)
