@@ -37,26 +37,6 @@ class RaftLog:
     `durable_index` is 0 from `restore` until the snapshot is on disk, otherwise at least the base.
     """
 
-    __slots__ = (
-        "_lasts",
-        "_reader",
-        "_run_starts",
-        "_run_terms",
-        "_window",
-        "_window_bytes_max",
-        "base_checksum",
-        "base_index",
-        "base_term",
-        "base_time_ms",
-        "durable_index",
-        "handed_index",
-        "last_checksum",
-        "last_index",
-        "last_term",
-        "pending_truncation",
-        "window_bytes",
-    )
-
     def __init__(self, reader: LogReader, snapshot: SnapshotMeta, window_bytes_max: int) -> None:
         self._reader = reader
         self._window_bytes_max = window_bytes_max

@@ -35,28 +35,6 @@ class Progress:
     SNAPSHOT, and `probe_sent` only in PROBE.
     """
 
-    __slots__ = (
-        "caught_up_since_tick",
-        "caught_up_target",
-        "chunk_loss_count",
-        "confirmed_round",
-        "contact_tick",
-        "inflight",
-        "lost_index",
-        "match",
-        "match_round",
-        "mode",
-        "next_index",
-        "probe_queue_bytes",
-        "probe_sent",
-        "probed",
-        "semantics_version_max",
-        "snapshot",
-        "snapshot_offset_bytes",
-        "snapshot_sent_bytes",
-        "snapshot_tick",
-    )
-
     def __init__(self, next_index: int, tick: int) -> None:
         self.match = 0
         # The leader's round when `match` last grew; messages of later rounds were sent after that.

@@ -98,26 +98,6 @@ class LeaderState:
     of the term.
     """
 
-    __slots__ = (
-        "appends_due",
-        "backlog",
-        "backlog_bytes",
-        "confirmed_round",
-        "confirmed_time_ms",
-        "heartbeat_elapsed",
-        "lease_end",
-        "lease_forfeited",
-        "lease_offers",
-        "own_term_index",
-        "peers",
-        "reads_waiting",
-        "reads_waiting_count",
-        "round",
-        "rounds",
-        "transfer_elapsed",
-        "transferee",
-    )
-
     def __init__(self, own_term_index: int) -> None:
         # The no-op of this term; nothing is committed or read before it is.
         self.own_term_index = own_term_index

@@ -29,15 +29,6 @@ if TYPE_CHECKING:
 class Writes:
     """The outstanding writes, oldest first, and the term and vote known to be durable."""
 
-    __slots__ = (
-        "_outstanding",
-        "durable_term",
-        "durable_vote",
-        "handed_term",
-        "handed_vote",
-        "is_requested",
-    )
-
     def __init__(self, term: int, vote: str | None) -> None:
         self.durable_term = self.handed_term = term
         self.durable_vote = self.handed_vote = vote

@@ -38,23 +38,6 @@ class Submitted:
 class Batch:
     """Commands that are carried out together. It has results once the engine has shown its data."""
 
-    __slots__ = (
-        "_payload_bytes",
-        "asked_ms",
-        "attempts",
-        "change",
-        "changed_keys",
-        "commands",
-        "is_contended",
-        "keys",
-        "results",
-        "revision_starts",
-        "shared_revision",
-        "sources",
-        "value_keys",
-        "write_refusal",
-    )
-
     def __init__(self) -> None:
         self.commands: list[Command] = []
         # The run of each command.
