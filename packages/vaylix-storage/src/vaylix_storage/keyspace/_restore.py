@@ -34,16 +34,6 @@ RESTORE_IDLE_MS_MAX: Final = 5 * 60 * 1000
 class Restore:
     """A keyspace under construction: what its chunks have brought so far."""
 
-    __slots__ = (
-        "_begun_at_ms",
-        "_gives_up_at_ms",
-        "_revision",
-        "chunk_count",
-        "entry_count",
-        "restore_id",
-        "table",
-    )
-
     def __init__(self, restore_id: bytes, now_ms: int, revision: int, table: Table) -> None:
         self.restore_id = restore_id
         # That of its begin, which no other write has; all its entries get it.

@@ -202,16 +202,6 @@ class DocumentWriter:
     replace a dump of another node.
     """
 
-    __slots__ = (
-        "_checksum",
-        "_digest",
-        "_last_key",
-        "byte_count",
-        "entry_count",
-        "header",
-        "source_node_id",
-    )
-
     def __init__(self, header: BackupHeader, source_node_id: str | None = None) -> None:
         self.header = header
         self.source_node_id = source_node_id

@@ -412,18 +412,6 @@ class BackupDirectory:
 class BackupFile:
     """A dump that is being written; end it with `commit` or `abandon`. One thread at a time."""
 
-    __slots__ = (
-        "_file",
-        "_is_ended",
-        "_release",
-        "_sidecar_staging",
-        "_size",
-        "_staging",
-        "_synced_bytes",
-        "_vfs",
-        "path",
-    )
-
     def __init__(self, path: Path, token: str, *, vfs: Vfs, release: Callable[[], None]) -> None:
         """For `BackupDirectory.create` only; `token` keeps the temporary names apart."""
         self.path = path

@@ -81,29 +81,6 @@ class SnapshotWriter:
     error the caller may only call `abandon`.
     """
 
-    __slots__ = (
-        "_chunk_count",
-        "_cipher",
-        "_digest",
-        "_file",
-        "_header",
-        "_is_abandoned",
-        "_is_open",
-        "_item_count",
-        "_name",
-        "_number",
-        "_offset",
-        "_packer",
-        "_path",
-        "_plain_bytes",
-        "_sections",
-        "_staging",
-        "_synced_bytes",
-        "_tag",
-        "_vfs",
-        "info",
-    )
-
     def __init__(
         self, path: Path, vfs: Vfs, header: SnapshotHeader, cipher: SnapshotCipher, level: int = 3
     ) -> None:
@@ -286,25 +263,6 @@ class SnapshotReader:
     Once `chunks` is exhausted, `sections` has the counts of each section, and `end_tag` the
     authentication tag of the last chunk, which identifies the snapshot.
     """
-
-    __slots__ = (
-        "_chunk_offset",
-        "_cipher",
-        "_expected_end_tag",
-        "_file",
-        "_is_open",
-        "_number",
-        "_offset",
-        "_path",
-        "_tag",
-        "end_tag",
-        "header",
-        "key_id",
-        "meta",
-        "sections",
-        "size_bytes",
-        "timeline",
-    )
 
     def __init__(
         self, path: Path, file: File, keyring: Keyring, expected_end_tag: bytes | None
