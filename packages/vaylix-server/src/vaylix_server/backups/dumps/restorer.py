@@ -54,7 +54,7 @@ class Restorer:
 
     key_bytes_max = KEY_BYTES_MAX
 
-    def __init__(  # noqa: PLR0913 - one for each collaborator
+    def __init__(
         self,
         *,
         machine: StateMachine,
