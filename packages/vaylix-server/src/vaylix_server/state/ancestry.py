@@ -35,10 +35,13 @@ class Ancestry(msgspec.Struct, frozen=True):
     sources: dict[str, int]
 
 
+_DECODE: Final = msgspec.json.Decoder(Ancestry).decode
+
+
 def read_ancestry(directory: Path) -> Ancestry | None:
     """Return the record of a directory; None without a readable one."""
     try:
-        return msgspec.json.decode((directory / _NAME).read_bytes(), type=Ancestry)
+        return _DECODE((directory / _NAME).read_bytes())
     except (OSError, msgspec.MsgspecError):
         return None
 

@@ -26,7 +26,7 @@ _Fields = tuple[str, int, bytes, tuple[str, ...], bool]
 _DECODE_FIELDS: Final = msgspec.msgpack.Decoder(_Fields).decode
 
 
-class ClusterSecret(msgspec.Struct, frozen=True):
+class ClusterSecret(msgspec.Struct, frozen=True, kw_only=True):
     """The secret of a cluster; `serial` is 0 before version 4, which has only the first two fields.
 
     `previous` is the secret before `current`, as long as it is valid. `members` are the ids of the
@@ -58,8 +58,15 @@ class ClusterSecret(msgspec.Struct, frozen=True):
         current, rest = payload[:_SECRET_BYTES], payload[_SECRET_BYTES:]
         if not rest.startswith(_MARK):
             return cls(cluster_id=rest.decode(errors="replace"), current=current)
-        fields = _DECODE_FIELDS(rest[1:])
-        return cls(fields[0], current, *fields[1:])
+        cluster_id, serial, previous, members, is_exposed = _DECODE_FIELDS(rest[1:])
+        return cls(
+            cluster_id=cluster_id,
+            current=current,
+            serial=serial,
+            previous=previous,
+            members=members,
+            is_exposed=is_exposed,
+        )
 
 
 def after_entry(stored: bytes, payload: bytes) -> bytes:

@@ -24,10 +24,14 @@ class SetMaintenance(msgspec.Struct, frozen=True, array_like=True):
     reason: str
 
 
-# Raises `msgspec.DecodeError` for any other payload than that of a MAINTENANCE batch.
-decode_maintenance: Final = msgspec.msgpack.Decoder(SetMaintenance).decode
+_DECODE_MAINTENANCE: Final = msgspec.msgpack.Decoder(SetMaintenance).decode
 
 
 def encode_maintenance(change: SetMaintenance) -> bytes:
     """Encode the payload of a MAINTENANCE batch."""
     return msgspec.msgpack.encode(change)
+
+
+def decode_maintenance(payload: bytes) -> SetMaintenance:
+    """Decode it; raises `msgspec.DecodeError` on anything else."""
+    return _DECODE_MAINTENANCE(payload)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -24,10 +24,13 @@ class RestoreReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     node_id: str | None = None
 
 
+_DECODE_REPORT: Final = msgspec.json.Decoder(RestoreReport).decode
+
+
 def read_restore_report(data_dir: Path) -> RestoreReport | None:
     """Return the report of a directory; None unless it was restored from a continuous backup."""
     try:
-        return msgspec.json.decode((data_dir / REPORT_NAME).read_bytes(), type=RestoreReport)
+        return _DECODE_REPORT((data_dir / REPORT_NAME).read_bytes())
     except (OSError, msgspec.MsgspecError):
         return None
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -36,7 +36,7 @@ class SharedState(msgspec.Struct, frozen=True, array_like=True):
     @classmethod
     def decode(cls, content: bytes) -> SharedState:
         """Raise `msgspec.DecodeError` for anything that `encode` has not returned."""
-        return msgspec.msgpack.decode(content, type=cls)
+        return _DECODE_STATE(content)
 
     def encode(self) -> bytes:
         """Return the content of the row."""
@@ -53,3 +53,6 @@ class SharedState(msgspec.Struct, frozen=True, array_like=True):
         if isinstance(outcome, ErrorReply):
             return outcome
         return self.of(machine, revision, self.created_at)
+
+
+_DECODE_STATE: Final = msgspec.msgpack.Decoder(SharedState).decode
