@@ -46,6 +46,7 @@ _TEMPORARY_REMEDY: Final = "free some space, or set TMPDIR to another directory"
 _LINE_CHARACTERS_MAX: Final = 6 * FRAME_BYTES_MAX
 # Below the 999 parameters that SQLite allows before 3.32.
 _CHECKED_AT_ONCE: Final = 512
+_COPY_DECODER: Final = msgspec.msgpack.Decoder(list[Entry])
 _INSERT: Final = "INSERT INTO keys VALUES (?)"
 _SUPERSEDED: Final = """
     SELECT keys.rowid FROM keys
@@ -169,7 +170,7 @@ def _reread(text: TextIO, prefix: bytes) -> Iterator[Entry]:
 
 def _copy_in(database: sqlite3.Connection) -> Iterator[Entry]:
     for (data,) in database.execute("SELECT entries FROM copy ORDER BY rowid"):
-        yield from msgspec.msgpack.decode(data, type=list[Entry])
+        yield from _COPY_DECODER.decode(data)
 
 
 def _lines(text: TextIO) -> Iterator[str]:
