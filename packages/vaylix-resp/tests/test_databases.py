@@ -259,7 +259,7 @@ async def test_a_scan_of_an_empty_database_ends_at_once(tmp_path):
 async def test_the_calls_of_a_scan_follow_its_own_database(tmp_path, monkeypatch, own, other):
     async with serve_resp(tmp_path) as server:
         client = await server.login()
-        await client.ask_all(["SELECT", other], *(mset(name, 10_000) for name in "abc"))
+        await client.ask_all(["SELECT", other], *(mset(name, 10_000) for name in "abcd"))
         await client.ask_all(["SELECT", own], mset("session", 20))
         cursor, pages = 0, []
         while cursor != b"0":
