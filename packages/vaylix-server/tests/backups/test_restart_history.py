@@ -30,7 +30,7 @@ async def running(path, **settings):
         taker.poll()
 
         async def is_idle() -> bool:
-            return not taker.is_busy
+            return taker._task is None
 
         await until(is_idle)
 
