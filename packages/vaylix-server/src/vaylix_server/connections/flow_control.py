@@ -140,14 +140,9 @@ def tune(transport: asyncio.Transport) -> None:
     """Send small frames at once, probe an idle client, and `limit_reads`."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-        # The stand-in that uvloop gives would make such an object for each option.
-        sock = socket.socket(sock.family, sock.type, sock.proto, sock.fileno())
-        try:
-            set_option(sock, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            enable_keepalive(sock, KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS)
-            set_option(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
-        finally:
-            sock.detach()
+        set_option(sock, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        enable_keepalive(sock, KEEPALIVE_IDLE_SECONDS, KEEPALIVE_INTERVAL_SECONDS)
+        set_option(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
     limit_reads(transport)
 
 
