@@ -151,7 +151,7 @@ class _Encoder:
 
     def close(self) -> None:
         if self.ahead is not None:
-            # This also keeps asyncio from logging an error that nobody has awaited.
+            # This also keeps asyncio from logging the task's unretrieved exception.
             self.ahead.cancel()
             self.ahead = None
         self.entries.close()
