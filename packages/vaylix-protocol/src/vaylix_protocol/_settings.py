@@ -37,7 +37,7 @@ class ConnectionSettings:
     """
 
     client_name: str = "vaylix-client"
-    client_version: str = "0.19.0"
+    client_version: str = "0.20.0"
     auth_intent: bool = False
     capabilities: Capabilities = Capabilities.ALL
     compression: Compression = Compression.ZSTD

@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-VERSION: Final = "0.19.0"
+VERSION: Final = "0.20.0"
