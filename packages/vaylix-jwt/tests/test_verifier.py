@@ -85,9 +85,12 @@ def test_the_contract_of_authenticators_holds(issuer, check):
 def test_badly_joined_ca_files_get_the_cause(issuer, api, tmp_path, start):
     file = tmp_path / "ca.crt"
     first, second = trustme.CA().cert_pem.bytes(), file.read_bytes()
+    running = opened(api.url)
     file.write_bytes(first.strip() + start + second)
+    with pytest.raises(ValueError, match="needs a line break"):
+        opened(api.url)
     with pytest.raises(OSError, match="needs a line break"):
-        opened(api.url).verify(issuer.token())
+        running.verify(issuer.token())
     file.write_bytes(first + second)
     assert opened(api.url).verify(issuer.token()).name == POD
 
