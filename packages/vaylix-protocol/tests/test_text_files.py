@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from vaylix_protocol.text_files import TextFileError, read_secret, read_toml, text_stream
+from vaylix_protocol.text_files import TextFileError, read_secret, read_text, read_toml, text_stream
 
 TEXT = 'a = 1\nb = "Zürich"\n'
 MARKED = ["utf-8", "utf-16-le", "utf-16-be"]
@@ -74,3 +74,9 @@ def test_an_ambiguous_password_is_refused_and_not_shown(data, cause):
     with pytest.raises(TextFileError, match=cause) as caught:
         read_secret(io.BytesIO(data), "f")
     assert "Meadow" not in str(caught.value)
+
+
+def test_a_text_is_read_whole_up_to_its_limit():
+    assert read_text(io.BytesIO("a\r\nb".encode("utf-16")), "the file") == "a\r\nb"
+    with pytest.raises(TextFileError, match="the file is larger than 16 MiB"):
+        read_text(io.BytesIO(b"a" * (2**24 + 1)), "the file")

@@ -28,9 +28,10 @@ CLIENT_LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
 That start is the id of the lock's owner. It has this form in all releases.
 """
 # Begins an owner id whose last 16 digits are a ticket. Clients of release 0.19 let a holder whose
-# id begins with `fa12` go first, and race with any other.
-TICKET_MARK: Final = "fa12f1f0"
-_TICKET: Final = re.compile(TICKET_MARK.encode() + rb"[0-9a-f]{8}([0-9a-f]{16}):")
+# id begins with `fa12` go first, and race with any other. Their own ids are `fa12` and random
+# digits, so the mark is too long for them to draw.
+TICKET_MARK: Final = "fa12f1f0f1f0f1f0"
+_TICKET: Final = re.compile(TICKET_MARK.encode() + rb"([0-9a-f]{16}):")
 # Consul's clients mark a mere lock with these flags, and delete it whatever its value is.
 _CONSUL_LOCK_FLAGS: Final = 0x2DDCCBC058A50C18
 

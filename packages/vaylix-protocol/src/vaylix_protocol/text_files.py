@@ -13,7 +13,7 @@ import io
 import re
 from typing import BinaryIO, Final
 
-__all__ = ["TextFileError", "read_secret", "read_toml", "text_stream"]
+__all__ = ["TextFileError", "read_secret", "read_text", "read_toml", "text_stream"]
 
 _MIB: Final = 1024 * 1024
 # The time of tomllib is quadratic in the parts of a key, and Python's in the digits of a number.
@@ -53,7 +53,7 @@ def read_secret(stream: BinaryIO, name: str, kind: str = "password") -> str:
     A line with white space around it is refused as ambiguous: an editor may have left the white
     space there, or it may belong to the secret. `kind` is what messages call the secret.
     """
-    secret = _read_text(stream, name, 16 * _MIB).partition("\n")[0].rstrip("\r")
+    secret = read_text(stream, name).partition("\n")[0].rstrip("\r")
     if not secret.strip():
         raise TextFileError(f"{name} is empty; its first line must be the {kind}")
     if secret != secret.strip():
@@ -72,7 +72,7 @@ def read_toml(stream: BinaryIO, name: str) -> dict[str, object]:
     """
     import tomllib  # noqa: PLC0415 - slow to load, and often there is no file
 
-    text = _read_text(stream, name, _MIB)
+    text = read_text(stream, name, mebibytes_max=1)
     for excess, pattern in _TOML_EXCESSES.items():
         if found := re.search(pattern, text):
             line = text.count("\n", 0, found.start()) + 1
@@ -88,11 +88,12 @@ def read_toml(stream: BinaryIO, name: str) -> dict[str, object]:
         raise TextFileError(f"{name} nests its values too deeply; remove the brackets") from None
 
 
-def _read_text(stream: BinaryIO, name: str, bytes_max: int) -> str:
+def read_text(stream: BinaryIO, name: str, *, mebibytes_max: int = 16) -> str:
+    """Return the text of a file, with its line ends as they are. Raise `TextFileError`."""
     # The limit keeps a wrong path from filling the memory.
-    data = stream.read(bytes_max + 1)
-    if len(data) > bytes_max:
-        raise TextFileError(f"{name} is larger than {bytes_max // _MIB} MiB; check the path")
+    data = stream.read(mebibytes_max * _MIB + 1)
+    if len(data) > mebibytes_max * _MIB:
+        raise TextFileError(f"{name} is larger than {mebibytes_max} MiB; check the path")
     try:
         # A lone CR ends no line, since it may be part of a password.
         text = text_stream(io.BufferedReader(io.BytesIO(data)), newline="").read()

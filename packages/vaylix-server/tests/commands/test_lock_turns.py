@@ -27,7 +27,7 @@ TURNS = vtp.ConnectionSettings(capabilities=Capabilities.ALL | Capabilities.LOCK
 
 
 def take(ticket: int = 0, key: bytes = KEY) -> vtp.Set:
-    owner = f"{TICKET_MARK}{ticket:024x}" if ticket else "0" * 32
+    owner = f"{TICKET_MARK}{ticket:016x}" if ticket else "0" * 32
     return vtp.Set(key, f"{owner}:".encode(), expiration=vtp.Expiration(vtp.TimeUnit.SECONDS, 3600))
 
 
