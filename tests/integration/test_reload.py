@@ -193,6 +193,18 @@ async def test_the_new_password_of_one_member_holds_at_all_and_admits_nodes(tmp_
         await replica.wait_for_line("replica")
 
 
+async def test_a_new_password_ends_a_login_from_before_the_node_had_users(tmp_path):
+    settings = {"disable_auth": False, "password": SECRET, "replication_password": "for nodes"}
+    async with LocalCluster(tmp_path, 1, **settings) as cluster:
+        (leader,) = await cluster.roles()
+        new = await cluster.add("new")
+        idle = await new.connect()
+        assert await leader.ask(vtp.ClusterJoin("new", address_of(new))) == vtp.Ok()
+        await cluster.roles()
+        assert await Configured(new.server).reload(password=NEW) == {"applied": "password"}
+        assert (await idle.ask(vtp.Get(b"k"))).code == "SRV-007"
+
+
 async def test_a_password_that_a_paused_node_withdraws_does_not_undo_a_change(
     tmp_path, monkeypatch
 ):

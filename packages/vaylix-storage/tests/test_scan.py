@@ -422,3 +422,10 @@ def test_a_scan_behind_a_transaction_has_a_bound_of_its_own() -> None:
     results = keyspace.apply([Exec((whole,)), whole], NOW, want_results=True)
     assert isinstance(results[1], ScanPage)
     assert len(results[1].keys) > 0.9 * VISITS_MAX
+
+
+def test_a_page_that_rights_have_made_short_is_sorted():
+    page = keyspace_of([b"key:%d" % number for number in range(3000)]).scan(0, None, 1000, NOW)
+    readable = [key for key in page.keys if key.endswith(b"7")]
+    restricted = _scan.restricted_page(Scan(0, None, 1000), page, list(readable))
+    assert restricted.keys == sorted(readable) != readable

@@ -6,6 +6,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
+from support.reloads import Configured
 from vaylix_server.app import housekeeping
 from vaylix_server.limits import allocator, cache_pressure
 from vaylix_server.settings import Settings
@@ -81,6 +82,14 @@ async def test_all_caches_shrink_by_a_step_and_grow_again_when_memory_is_free(tm
         assert caches == b"a/*=69000/80000,b/*=34000/40000"
         assert server.output.getvalue().count(WARNING) == 1
         process.base = 0
+        await until_caches_keep_all(server, client)
+
+
+async def test_a_node_whose_last_cache_is_removed_holds_no_other_back(tmp_path, process):
+    async with serve_full_caches(tmp_path, process) as (server, client):
+        process.base, process.factor = 808_000, 1
+        await until_keys(client, lambda count: count < 106)
+        await Configured(server.server).reload(memory_quotas=Settings().memory_quotas)
         await until_caches_keep_all(server, client)
 
 

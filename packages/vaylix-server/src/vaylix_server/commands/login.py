@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import Identity
 
 
-# Takes 30 ms on the loop, once, for all who logged in before this node had any users.
-_is_configured_password: Final = lru_cache(maxsize=1)(verify_password)
+# Takes 30 ms on the loop, once for all who logged in with a password before there were users.
+_is_configured_password: Final = lru_cache(maxsize=4)(verify_password)
 
 
 class Login:
@@ -41,8 +41,8 @@ class Login:
         self.readable: KeyCover | None = None
         self._rights_revision = services.access.revision
         self._password_revision = 0
-        # Whether the login is that of the configured administrator, before this node had users.
-        self._is_interim = False
+        # The configured password, if it has logged the client in before this node had users.
+        self._interim_password: str | None = None
         # The hash of a password that this client is giving to its own user.
         self._own_new_hash: str | None = None
         # Whether the operating system authenticated the client, so that it needs no login.
@@ -80,7 +80,7 @@ class Login:
         access = self._access
         self.username = username
         self._password_revision = access.password_revision(username)
-        self._is_interim = access.is_empty
+        self._interim_password = self._services.settings.password if access.is_empty else None
         self.is_local = False
         if not self._services.settings.disable_auth:
             self._logged_user = username
@@ -140,9 +140,9 @@ class Login:
         user, settings = self._access.user(username), self._services.settings
         if user is None or settings.disable_auth:
             return settings.disable_auth
-        if self._is_interim:
+        if self._interim_password is not None:
             # The configured administrator has a hash with another salt on each node.
-            return _is_configured_password(settings.password, user.password_hash)
+            return _is_configured_password(self._interim_password, user.password_hash)
         is_same = self._access.password_revision(username) == self._password_revision
         return is_same or user.password_hash == self._own_new_hash
 

@@ -168,6 +168,8 @@ def restricted_page(command: Scan, page: ScanPage, keys: list[bytes]) -> ScanPag
     The usual cursor is the position of the next key, and so its checksum. This one lies directly
     behind the last of `keys`; without any, it is rounded down.
     """
+    if len(keys) <= _SORTED_KEYS_MAX:
+        keys.sort()
     # A full page does not tell whether any key follows.
     if page.cursor == 0 and len(keys) < _wanted(command.count):
         return ScanPage(0, keys)
