@@ -1,7 +1,7 @@
-"""A program that takes turns at a lock, and watches the counter that each holder increments.
+"""A program that contends for a lock, and watches the counter that each holder increments.
 
 Usage: contender.py blocking|asyncio URL. It runs with the client of a release or with the present
-one, until its standard input ends. Each line of its output is a JSON list: ["turn", count, token]
+one, until its standard input ends. Each line of output is a JSON list: ["acquired", count, token]
 for a confirmed increment, or ["seen", count] for a state of the watch.
 """
 
@@ -18,7 +18,7 @@ import vaylix_client
 from vaylix_client import blocking
 from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError
 
-LOCK, COUNTER = "turns/lock", "turns/count"
+LOCK, COUNTER = "contest/lock", "contest/count"
 # Outlasts each failover of the drill, so a lost lock or a failed check is a fault.
 TTL_SECONDS = 30
 HOLD_SECONDS = 0.05
@@ -33,10 +33,10 @@ def report(*event):
 
 
 def pause_after(acquired):
-    """Return the seconds until the next acquire, for a turn that began at the time `acquired`.
+    """Return the seconds until the next acquire, after an acquisition at the time `acquired`.
 
     An old server gives a free lock to the fastest waiter, so a slow client needs times in which it
-    is the only one. The pauses grow with the turns, to leave such times on a busy machine too.
+    is the only one. The pauses grow with the hold times, to leave such times on a busy machine too.
     """
     return min(next(PAUSE_FACTORS) * (time.monotonic() - acquired), PAUSE_SECONDS_MAX)
 
@@ -55,10 +55,10 @@ def run_blocking(url, stopping):
                 acquired = time.monotonic()
                 count = int(client.get(COUNTER)) + 1
                 time.sleep(HOLD_SECONDS)
-                with client.transaction(once=f"turns/once/{lock.token}") as transaction:
+                with client.transaction(once=f"contest/once/{lock.token}") as transaction:
                     transaction.check(lock)
                     transaction.set(COUNTER, str(count))
-                report("turn", count, lock.token)
+                report("acquired", count, lock.token)
                 pause = pause_after(acquired)
             time.sleep(pause)
 
@@ -77,10 +77,10 @@ async def run_asyncio(url, stopping):
                     acquired = time.monotonic()
                     count = int(await client.get(COUNTER)) + 1
                     await asyncio.sleep(HOLD_SECONDS)
-                    async with client.transaction(once=f"turns/once/{lock.token}") as transaction:
+                    async with client.transaction(once=f"contest/once/{lock.token}") as transaction:
                         transaction.check(lock)
                         transaction.set(COUNTER, str(count))
-                    report("turn", count, lock.token)
+                    report("acquired", count, lock.token)
                     pause = pause_after(acquired)
             await asyncio.sleep(pause)
         watcher.cancel()

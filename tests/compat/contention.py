@@ -11,7 +11,7 @@ from compat.contender import COUNTER, LOCK, TTL_SECONDS
 from compat.test_rolling_upgrade import WAIT_SECONDS_MAX, wait_until, wrapper_of
 from vaylix_client.blocking import connect
 
-TURNS_PER_STEP = 3
+ACQUISITIONS_PER_STEP = 3
 CLIENTS = [(code, kind) for code in ("old", "new") for kind in ("blocking", "asyncio")]
 
 
@@ -38,17 +38,19 @@ class Contention:
         self._client, self._contenders = client, contenders
 
     def wait_for_more_writes(self):
-        """Wait for further turns of each client, then check all turns and states so far."""
-        goals = {each: len(each.events("turn")) + TURNS_PER_STEP for each in self._contenders}
-        self._wait_for_each(lambda each: len(each.events("turn")) >= goals[each])
+        """Wait for further acquisitions of each client, then check all of them and all states."""
+        goals = {
+            each: len(each.events("acquired")) + ACQUISITIONS_PER_STEP for each in self._contenders
+        }
+        self._wait_for_each(lambda each: len(each.events("acquired")) >= goals[each])
         self.check()
 
     def check(self):
         # The lock stops the counter, so no later write can hide a change that a watch has missed.
         with self._client.lock(LOCK, ttl=TTL_SECONDS, wait=WAIT_SECONDS_MAX):
             last = int(self._client.get(COUNTER))
-            turns = sorted(turn for each in self._contenders for turn in each.events("turn"))
-            counts, tokens = map(list, zip(*turns, strict=True))
+            acquired = sorted(one for each in self._contenders for one in each.events("acquired"))
+            counts, tokens = map(list, zip(*acquired, strict=True))
             # Two holders at one time would have read the same count.
             assert counts == list(range(1, last + 1))
             assert tokens == sorted(set(tokens))
@@ -69,7 +71,7 @@ class Contention:
 
 @contextmanager
 def contending(release, directory, urls):
-    """Run the clients during the block. Each must get turns before and after it."""
+    """Run the clients during the block. Each must acquire the lock before and after it."""
     wrappers, contenders = {"old": wrapper_of(release), "new": ()}, []
     with connect(urls[0]) as client, ExitStack() as stack:
         client.set(COUNTER, "0")

@@ -18,7 +18,7 @@ from vaylix_client.tools import find_holder, run
 from vaylix_consul import _writes
 from vaylix_protocol import UNTIL_FREE, Selector, Tag
 from vaylix_server import Settings, compose
-from vaylix_server.waits import lock_turns
+from vaylix_server.waits import lock_offers
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 
@@ -73,9 +73,9 @@ async def test_the_two_kinds_of_lock_pass_a_key_back_and_forth(tmp_path, flags, 
 
 
 async def test_a_session_and_the_queue_of_clients_do_not_starve_each_other(tmp_path, monkeypatch):
-    limits = {"TURN_SECONDS": 3600.0, "OPEN_AFTER_SECONDS": 0.0, "OPEN_AFTER_TURNS": 1}
+    limits = {"OFFER_SECONDS": 3600.0, "OPEN_AFTER_SECONDS": 0.0, "OPEN_AFTER_OFFERS": 1}
     for name, value in limits.items():
-        monkeypatch.setattr(lock_turns, name, value)
+        monkeypatch.setattr(lock_offers, name, value)
     async with running(tmp_path) as (server, http, client):
         session = await http.session(LockDelay="0s")
         assert await http.put(f"kv/job?acquire={session}")
@@ -84,7 +84,7 @@ async def test_a_session_and_the_queue_of_clients_do_not_starve_each_other(tmp_p
         async with await aio.connect(f"vaylix://{ADMIN}@{server.address}") as other:
             second = asyncio.create_task(other.lock("job").acquire())
             await waiting(server, 2)
-            # A session that loops overtakes no waiter. The next turn is open, and it gets that one.
+            # A session that loops overtakes no waiter. The next offer is open, and it takes that.
             assert await http.put(f"kv/job?release={session}")
             assert not await http.put(f"kv/job?acquire={session}")
             await (await first).release()
@@ -93,16 +93,16 @@ async def test_a_session_and_the_queue_of_clients_do_not_starve_each_other(tmp_p
             await (await second).release()
 
 
-async def test_a_session_pauses_between_its_attempts_in_the_turn_of_a_waiter(tmp_path, monkeypatch):
-    times, make_fail = [], lock_turns.make_fail
+async def test_a_session_pauses_between_attempts_during_an_offer_to_a_waiter(tmp_path, monkeypatch):
+    times, make_fail = [], lock_offers.make_fail
 
     def timed_failure(*arguments):
         times.append(time.monotonic())
         if len(times) < 4:
             make_fail(*arguments)
 
-    monkeypatch.setattr(lock_turns, "TURN_SECONDS", 3600.0)
-    monkeypatch.setattr(lock_turns, "make_fail", timed_failure)
+    monkeypatch.setattr(lock_offers, "OFFER_SECONDS", 3600.0)
+    monkeypatch.setattr(lock_offers, "make_fail", timed_failure)
     monkeypatch.setattr(_writes, "_POLL_SECONDS", 0.2)
     async with running(tmp_path) as (_, http, client):
         assert await client.execute(wait_call([Selector(b"job", Tag(1, UNTIL_FREE))], 50))
@@ -111,7 +111,7 @@ async def test_a_session_pauses_between_its_attempts_in_the_turn_of_a_waiter(tmp
 
 
 async def test_data_of_the_http_port_ends_all_waiters_of_its_key(tmp_path, monkeypatch):
-    monkeypatch.setattr(lock_turns, "TURN_SECONDS_MAX", 3600.0)
+    monkeypatch.setattr(lock_offers, "OFFER_SECONDS_MAX", 3600.0)
     async with running(tmp_path) as (server, http, client):
         session = await http.session(LockDelay="0s")
         assert await http.put(f"kv/job?acquire={session}", b"state")

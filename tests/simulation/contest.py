@@ -26,9 +26,9 @@ from vaylix_client.errors import ClientError
 
 TTL_SECONDS = 2
 # The time for which the leader reserves a free lock for a waiter that does not take it.
-TURN_SECONDS = 0.25
-# After so many turns the leader may leave one open.
-_OPEN_AFTER_TURNS = 16
+OFFER_SECONDS = 0.25
+# After so many offers the leader may leave one open.
+_OPEN_AFTER_OFFERS = 16
 _SEVERAL_SILENT = 4
 # Beside the time on the network: two syncs, and the pause of a client that has kept the lock.
 _HANDOVER_SECONDS = 0.07
@@ -65,7 +65,7 @@ class _Lease:
 class RacingProgram(Program):
     """Sends the requests of a simple client, whose WAIT ends at each change of the key.
 
-    It negotiates no turns, and it does not renew its lock, time out or fail over.
+    It negotiates no offers, and it does not renew its lock, time out or fail over.
     """
 
     @asynccontextmanager
@@ -116,7 +116,7 @@ class Contest:
     def __init__(self, site, key):
         self._site, self._key = site, key
         self._claims = []
-        self._highest_token = self._turn_count = 0
+        self._highest_token = self._offer_count = 0
         self._is_taken = asyncio.Event()
 
     @property
@@ -155,8 +155,8 @@ class Contest:
         """End the present holding with `end`, and require that a waiter takes the lock in time."""
         silent = [each for each in self.waiters if each not in self.live_waiters]
         silent_count = sum(each.program.process.exit_code is None for each in silent)
-        self._turn_count += 1 + silent_count
-        extra_seconds += TURN_SECONDS * (self._turn_count > _OPEN_AFTER_TURNS)
+        self._offer_count += 1 + silent_count
+        extra_seconds += OFFER_SECONDS * (self._offer_count > _OPEN_AFTER_OFFERS)
         has_expired = await self._end_holding(end)
         self._is_taken.clear()
         began, seconds = loop.now, _handover_seconds(silent_count) + extra_seconds
@@ -210,6 +210,6 @@ class Contest:
 
 
 def _handover_seconds(silent_count):
-    """Return how long a lock may stay free if so many waiters do not use their turn."""
+    """Return how long a lock may stay free if so many waiters do not use their offer."""
     seconds = _HANDOVER_SECONDS + _HANDOVER_MESSAGES * network.latency_seconds
-    return seconds + silent_count * TURN_SECONDS
+    return seconds + silent_count * OFFER_SECONDS

@@ -34,7 +34,7 @@ class State(StrEnum):
     KEY_EVICTED = "key evicted from a cache"
     WRITE_DURING_RESTORE = "write acknowledged during a restore"
     HTTP_LOCK_CONTENDED = "lock of the HTTP port refused to a second session"
-    LOCK_PASSES_SILENT_WAITERS = "lock taken although four waiters do not use their turn"
+    LOCK_PASSES_SILENT_WAITERS = "lock taken although four waiters do not use their offer"
     LOCK_TAKEN_AFTER_EXPIRY = "lock taken by a waiter after its expiry"
     WATCH_AT_DEPOSED_LEADER = "watch waits at a deposed leader"
     WATCH_AT_LAGGING_FOLLOWER = "watch waits at a lagging follower"

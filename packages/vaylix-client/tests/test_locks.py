@@ -162,7 +162,7 @@ async def queued(driver, coroutine):
 
     def length():
         queue = driver.client._lock_keeper._queues._queues.get(b"job")
-        return len(queue.turn._queue if driver.is_blocking else queue.leases) if queue else 0
+        return len(queue.front._queue if driver.is_blocking else queue.leases) if queue else 0
 
     before, task = length(), asyncio.create_task(coroutine)
     await until(lambda: length() > before)
@@ -511,7 +511,7 @@ async def test_a_waiter_outlasts_a_restart(kind):
         assert await waiter
 
 
-async def test_holders_take_turns_and_their_tokens_grow(kind):
+async def test_holders_alternate_and_their_tokens_grow(kind):
     inside, tokens = [], []
 
     async def contend():
@@ -589,14 +589,14 @@ async def test_waiters_that_pass_a_lock_among_themselves_let_a_slower_process_ha
 
     async def contend():
         async with driver.lock():
-            await until(lambda: server.count(Wait) > len(turns) or len(turns) == 6)
-            turns.append(list(taken))
+            await until(lambda: server.count(Wait) > len(seen) or len(seen) == 6)
+            seen.append(list(taken))
             clock.seconds += 0.4
 
     async with running(kind) as (server, driver):
-        turns = []
+        seen = []
         await asyncio.gather(*(contend() for _ in range(7)))
-    assert list(map(len, turns)) == [0, 0, 0, 1, 1, 1, 2]
+    assert list(map(len, seen)) == [0, 0, 0, 1, 1, 1, 2]
     assert all(taken)
 
 

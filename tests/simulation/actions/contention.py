@@ -9,13 +9,13 @@ from simulation.actions.faults import crash, freeze
 from simulation.actions.members import promote
 from simulation.actions.partitions import can_serve_without, isolate
 from simulation.actions.registry import action, skip_unless
-from simulation.contest import TURN_SECONDS, Claim, Contest, Program, RacingProgram
+from simulation.contest import OFFER_SECONDS, Claim, Contest, Program, RacingProgram
 from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
 from simulation.world.network import network
 
 _WORKERS, _JOBS_OF_EACH, _JOB_SECONDS = 4, 4, 0.01
-# A waiter may see so many jobs of the others. One that races has only the open turns.
+# A waiter may see so many jobs of the others. One that races has only the open offers.
 _JOBS_IN_QUEUE_MAX, _JOBS_MAX = _WORKERS + 1, 600
 # In this time a client gives up a silent connection, and ends its longest backoff.
 _RECONNECT_SECONDS = 12
@@ -77,34 +77,34 @@ async def pass_lock_on_after_fault(site, node):
 async def take_lock_in_loops(site, _node):
     """Workers at the leader ask again as soon as they have released the lock."""
     async with _healthy_period(site, site.leader) as start:
-        await _take_turns(site, start(), [start() for _ in range(_WORKERS)])
+        await _contend(site, start(), [start() for _ in range(_WORKERS)])
 
 
 @action(weight=1, needs_cluster=True, needs_writes=True)
 async def take_lock_in_loops_at_all_nodes(site, _node):
-    """A waiter at a follower hears of its turn later, and its acquire takes longer."""
+    """A waiter at a follower hears of its offer later, and its acquire takes longer."""
     skip_unless(site.flags["follower-mode"] == "serve")
     async with _healthy_period(site, site.leader) as start:
         nodes = cycle(site.draw.sample(site.ready, len(site.ready)))
         await _check_order(site, [start(node=next(nodes)) for _ in range(6)])
-        await _take_turns(site, start(), [start(node=next(nodes)) for _ in range(_WORKERS)])
+        await _contend(site, start(), [start(node=next(nodes)) for _ in range(_WORKERS)])
 
 
 @action(weight=1, needs_writes=True)
 async def take_lock_in_loops_with_racing_client(site, _node):
     async with _healthy_period(site, site.leader) as start:
         workers = [start(RacingProgram), *(start() for _ in range(_WORKERS - 1))]
-        await _take_turns(site, start(), workers, _JOBS_MAX)
+        await _contend(site, start(), workers, _JOBS_MAX)
 
 
 async def _check_order(site, programs):
-    """The first holder asks again while the lock is free, in the turn of a frozen waiter."""
+    """The first holder asks again while the lock is free, during the offer to a frozen waiter."""
     contest = Contest(site, f"contest/{next(site.numbers)}")
     first, frozen, *claims = [(await _line_up([contest], each))[0] for each in programs]
     await frozen.freeze()
     await first.release()
     claims.append(contest.claim(first.program))
-    await asyncio.sleep(TURN_SECONDS)
+    await asyncio.sleep(OFFER_SECONDS)
     for number, claim in enumerate(claims):
         await _let_requests_arrive()
         rule = "waiters get a lock in the order of their arrival"
@@ -112,7 +112,7 @@ async def _check_order(site, programs):
         await claim.release()
 
 
-async def _take_turns(site, first_holder, workers, jobs_max=_JOBS_IN_QUEUE_MAX):
+async def _contend(site, first_holder, workers, jobs_max=_JOBS_IN_QUEUE_MAX):
     """Let the workers loop until each has had some jobs."""
     key = f"contest/{next(site.numbers)}"
     # For each worker, how many jobs of the others it has seen before each of its own, and since.

@@ -33,7 +33,7 @@ _WITH_VALUE: Final = _STORING | {Verb.LOCK, Verb.UNLOCK}
 # These may store nothing, so only their commit can meet the memory limit.
 _OTHER_WRITES: Final = frozenset((Verb.LOCK, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
 _KEY_WRITES: Final = _STORING | _OTHER_WRITES
-# How often an acquire looks whether a renewal, or the turn of a waiter, still has priority.
+# How often an acquire looks whether a renewal, or the offer to a waiter, still has priority.
 _POLL_SECONDS: Final = 0.01
 _TRUE: Final = Response(200, b"true")
 _FALSE: Final = Response(200, b"false")
@@ -126,7 +126,7 @@ async def _acquire(
     repeats = count()
 
     async def repeat(store: Store) -> tuple[Evaluation, int]:
-        # A reservation ends a conflict with other writes, but not the turn of a waiting client.
+        # A reservation ends a conflict with other writes, but not the offer to a waiting client.
         if next(repeats) > 1:
             await asyncio.sleep(_POLL_SECONDS)
         return await _transact(store, operations, session_ids)

@@ -72,7 +72,7 @@ class Lock(LockBase[Callable[[Steps[None]], Coroutine[None, None, None]], LockKe
         once if the caller is already within an `async with` block of the same lock.
         """
         lease = self._new_lease(asyncio.current_task())
-        has_turn, queue = False, self._keeper.join(lease)
+        is_first, queue = False, self._keeper.join(lease)
         warning = None
         try:
             acquisition = Acquisition(self._runtime, lease, queue, self._wait_seconds)
@@ -82,7 +82,7 @@ class Lock(LockBase[Callable[[Steps[None]], Coroutine[None, None, None]], LockKe
                 )
             with suppress(TimeoutError):
                 async with timeouts.timeout(acquisition.queue_seconds):
-                    has_turn = await queue.turn.acquire()
+                    is_first = await queue.front.acquire()
             await self._run_or_abandon(lease, acquisition.steps())
         except BaseException:
             self._end(lease)
@@ -90,8 +90,8 @@ class Lock(LockBase[Callable[[Steps[None]], Coroutine[None, None, None]], LockKe
         finally:
             if warning is not None:
                 warning.cancel()
-            if has_turn:
-                queue.turn.release()
+            if is_first:
+                queue.front.release()
         self._lease, self._lost = lease, _LostEvent(lease)
         self._keeper.add(
             lease, self._lost.set, lambda deadline: self._run(renew(self._runtime, lease, deadline))

@@ -89,7 +89,7 @@ class Lock(LockBase[Callable[[Steps[None]], None], LockKeeper]):
         lease = self._new_lease(current_caller())
         try:
             lease.encloses_caller = encloses_caller
-            self._acquire_in_turn(lease)
+            self._queue_and_acquire(lease)
             self._lease, self._lost = lease, _LostEvent(lease)
             self._keeper.add(
                 lease,
@@ -150,7 +150,7 @@ class Lock(LockBase[Callable[[Steps[None]], None], LockKeeper]):
                 self._lost.set()
         self._report_loss(exc)
 
-    def _acquire_in_turn(self, lease: Lease) -> None:
+    def _queue_and_acquire(self, lease: Lease) -> None:
         queue, waiter = self._keeper.join(lease), Waiter()
         acquisition = Acquisition(self._runtime, lease, queue, self._wait_seconds)
         warning = None
@@ -160,10 +160,10 @@ class Lock(LockBase[Callable[[Steps[None]], None], LockKeeper]):
                     nesting.WARNING_SECONDS, nesting.warn_if_waiting, (acquisition, self.name)
                 )
                 warning.start()
-            queue.turn.acquire(waiter, acquisition.queue_seconds)
+            queue.front.acquire(waiter, acquisition.queue_seconds)
             self._run(acquisition.steps())
         finally:
             waiter.is_over = True
-            queue.turn.wake()
+            queue.front.wake()
             if warning is not None:
                 warning.cancel()

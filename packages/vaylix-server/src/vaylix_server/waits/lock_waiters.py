@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import Selector
     from vaylix_server.cluster.node import ClusterNode
-    from vaylix_server.waits.lock_turns import LockTurns
+    from vaylix_server.waits.lock_offers import LockOffers
     from vaylix_server.waits.registry import Wait
 
 
@@ -38,16 +38,16 @@ class LockWaiters:
     def __init__(
         self,
         cluster: ClusterNode | None,
-        turns: LockTurns,
+        offers: LockOffers,
         wake: Callable[[Wait, int], None],
         on_news: Callable[[], None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._cluster = cluster
-        self._turns = turns
+        self._offers = offers
         self._wake = wake
         self._on_news = on_news
-        turns.call = lambda node, key, ticket: self._send(node, LockNews(key, [ticket], "called"))
+        offers.call = lambda node, key, ticket: self._send(node, LockNews(key, [ticket], "called"))
         if cluster is not None:
             cluster.on_lock_news = self._receive
         self._waiters: dict[bytes, dict[int, tuple[Wait, int]]] = {}
@@ -83,14 +83,14 @@ class LockWaiters:
             self._leader, self._report_at = leader, self._loop.time() + REPORT_SECONDS
             for key, waiters in self._waiters.items():
                 self._send(leader, LockNews(key, list(waiters), "present"))
-            self._turns.prune()
+            self._offers.prune()
 
     def _receive(self, sender: str, news: LockNews) -> None:
         for ticket in news.tickets:
             if news.state == "present":
-                self._turns.join(sender, news.key, ticket)
+                self._offers.join(sender, news.key, ticket)
             elif news.state == "absent":
-                self._turns.leave(sender, news.key, ticket)
+                self._offers.leave(sender, news.key, ticket)
             elif sender == self._leader and ticket in self._waiters.get(news.key, ()):
                 self._wake(*self._waiters[news.key][ticket])
         self._on_news()
@@ -103,5 +103,5 @@ class LockWaiters:
 
 
 def is_for_lock(selector: Selector) -> bool:
-    """Return whether a selector asks for a turn at a lock."""
+    """Return whether a selector asks for the offer of a lock."""
     return selector.tag.count == UNTIL_FREE and not selector.is_prefix

@@ -8,7 +8,7 @@ between, so repeating it is not enough. A repeated attempt therefore carries a `
 2. The next run with the same id goes first, and the held runs follow in their order.
 3. A reservation also ends when its attempt does not conflict, and `HOLD_SECONDS` after a conflict.
 
-The release of a lock is held back for a moment, too; see `waits.lock_turns`.
+The release of a lock is held back for a moment, too; see `waits.lock_offers`.
 
 The runs of one owner stay in order, so later runs of an owner with a held run are held, too.
 Correctness never depends on a reservation, since the guards are checked all the same. So all

@@ -13,7 +13,7 @@ from vaylix_protocol import Capabilities, Changed
 from vaylix_protocol.consul_keys import TICKET_MARK
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
-from vaylix_server.waits import lock_turns
+from vaylix_server.waits import lock_offers
 from vaylix_server.write.acquires import make_fail
 from vaylix_server.write.run import Run
 from vaylix_server.write.sources import source_of
@@ -23,7 +23,7 @@ KEY = b"job"
 PASSWORD = "Meadow-House-42"
 RELEASE = vtp.Del((KEY,))
 TICKETS = vtp.ConnectionSettings(capabilities=Capabilities.ALL | Capabilities.LOCK_TICKETS)
-TURNS = vtp.ConnectionSettings(capabilities=Capabilities.ALL | Capabilities.LOCK_TURNS)
+NO_TICKETS = vtp.ConnectionSettings(capabilities=Capabilities.ALL | Capabilities.LOCK_TURNS)
 
 
 def take(ticket: int = 0, key: bytes = KEY) -> vtp.Set:
@@ -84,13 +84,13 @@ class Waiters:
     async def is_free(self, ticket: int) -> bool:
         return await self.holder.ask(vtp.Wait(0, (until_free(ticket),))) == Changed((0,))
 
-    def end_turn(self) -> float:
-        """Let the time of the present turn pass, and return it in multiples of the shortest."""
-        turns = self.services.waits.source._turns
-        queue = turns._queues[KEY]
+    def end_offer(self) -> float:
+        """Let the time of the present offer pass, and return it in multiples of the shortest."""
+        offers = self.services.waits.source._offers
+        queue = offers._queues[KEY]
         seconds = queue.timer.when() - asyncio.get_running_loop().time()
-        turns._pass_turn(queue)
-        return round(seconds / lock_turns.TURN_SECONDS)
+        offers._expire_offer(queue)
+        return round(seconds / lock_offers.OFFER_SECONDS)
 
     async def release(self) -> vtp.Atomic:
         revision = (await self.holder.ask(vtp.Read((KEY,)))).items[0].revision
@@ -102,9 +102,9 @@ class Waiters:
 
 @pytest.fixture(autouse=True)
 def no_time_limits(monkeypatch) -> None:
-    for name in ("TURN_SECONDS", "PRESENT_SECONDS", "KEPT_SECONDS", "RELEASE_WAIT_SECONDS"):
-        monkeypatch.setattr(lock_turns, name, 3600.0)
-    monkeypatch.setattr(lock_turns, "TURN_SECONDS_MAX", 36_000.0)
+    for name in ("OFFER_SECONDS", "PRESENT_SECONDS", "KEPT_SECONDS", "RELEASE_WAIT_SECONDS"):
+        monkeypatch.setattr(lock_offers, name, 3600.0)
+    monkeypatch.setattr(lock_offers, "OFFER_SECONDS_MAX", 36_000.0)
 
 
 @asynccontextmanager
@@ -125,7 +125,7 @@ async def test_each_release_calls_the_waiter_that_has_arrived_first(tmp_path) ->
             assert await waiters.called(acquire(ticket)) == []
 
 
-async def test_a_waiter_keeps_its_place_and_its_turn_between_two_waits(tmp_path) -> None:
+async def test_a_waiter_keeps_its_place_and_its_offer_between_two_waits(tmp_path) -> None:
     async with held_lock(tmp_path) as waiters:
         assert await waiters.holder.ask(vtp.Wait(1, (until_free(1),))) == Changed(())
         await waiters.add(2)
@@ -133,7 +133,7 @@ async def test_a_waiter_keeps_its_place_and_its_turn_between_two_waits(tmp_path)
         assert await waiters.is_free(1)
 
 
-async def test_an_acquire_out_of_turn_fails_on_a_free_lock_and_takes_a_place(tmp_path) -> None:
+async def test_an_acquire_without_an_offer_fails_on_a_free_lock_and_queues(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         assert await waiters.called(RELEASE) == [1]
         result = await waiters.holder.ask(acquire(2))
@@ -206,7 +206,7 @@ async def test_a_lock_that_is_taken_and_released_within_a_batch_calls_the_next(t
         assert await waiters.called(vtp.Atomic((), (take(1), RELEASE))) == [2]
 
 
-async def test_a_waiter_that_has_left_gets_no_turn_and_refuses_no_acquire(tmp_path) -> None:
+async def test_a_waiter_that_has_left_gets_no_offer_and_refuses_no_acquire(tmp_path) -> None:
     async with held_lock(tmp_path, 1, 2, 3) as waiters:
         waiters.replies.pop(1).cancel()
         waiters.connections[1].transport.close()
@@ -216,29 +216,29 @@ async def test_a_waiter_that_has_left_gets_no_turn_and_refuses_no_acquire(tmp_pa
         assert await waiters.acquires(4)
 
 
-async def test_each_frozen_waiter_costs_one_turn_once(tmp_path) -> None:
+async def test_each_frozen_waiter_costs_one_offer_once(tmp_path) -> None:
     async with held_lock(tmp_path, 1, 2, 3, 4) as waiters:
         assert await waiters.called(RELEASE) == [1]
         for ticket in (2, 3):
-            assert waiters.end_turn() == 1
+            assert waiters.end_offer() == 1
             assert await waiters.called() == [ticket]
         assert await waiters.called(acquire(3), RELEASE) == [4]
 
 
-async def test_a_slow_waiter_keeps_its_place_and_gets_longer_turns_up_to_a_bound(tmp_path) -> None:
+async def test_a_slow_waiter_keeps_its_place_and_gets_longer_offers_up_to_a_bound(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         for ticket, length in enumerate((1, 2, 4, 8, 10, 10), 2):
             await waiters.add(ticket)
             assert await waiters.called(RELEASE) == [1]
-            assert waiters.end_turn() == length
+            assert waiters.end_offer() == length
             assert not await waiters.acquires(1)
             assert await waiters.called(acquire(ticket)) == [ticket]
             await waiters.add(1)
 
 
-async def test_a_turn_ends_by_itself_and_an_unused_queue_is_forgotten(tmp_path, monkeypatch):
-    monkeypatch.setattr(lock_turns, "TURN_SECONDS", 0.01)
-    monkeypatch.setattr(lock_turns, "KEPT_SECONDS", 0.0)
+async def test_an_offer_ends_by_itself_and_an_unused_queue_is_forgotten(tmp_path, monkeypatch):
+    monkeypatch.setattr(lock_offers, "OFFER_SECONDS", 0.01)
+    monkeypatch.setattr(lock_offers, "KEPT_SECONDS", 0.0)
     async with held_lock(tmp_path, 1, 2) as waiters:
         await waiters.holder.ask(RELEASE)
         assert await waiters.replies[2] == Changed((0,))
@@ -271,18 +271,18 @@ async def test_an_acquire_does_not_overtake_a_release_that_is_held_behind_anothe
         assert await waiters.acquires(1)
 
 
-async def test_a_waiter_whose_acquire_has_failed_is_called_again_in_the_same_turn(tmp_path):
+async def test_a_waiter_whose_acquire_has_failed_is_called_again_in_the_same_offer(tmp_path):
     failing = vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (take(1),))
     async with held_lock(tmp_path, 1, 2) as waiters:
         assert await waiters.called(RELEASE, failing) == [1]
-        timer = waiters.services.waits.source._turns._queues[KEY].timer
+        timer = waiters.services.waits.source._offers._queues[KEY].timer
         assert await waiters.is_free(1)
         assert await waiters.called(failing) == []
         assert not timer.cancelled()
 
 
 async def test_a_release_does_not_wait_for_a_slow_waiter(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(lock_turns, "RELEASE_WAIT_SECONDS", 0.001)
+    monkeypatch.setattr(lock_offers, "RELEASE_WAIT_SECONDS", 0.001)
     async with held_lock(tmp_path, 1, 2) as waiters:
         await waiters.begin_release()
         assert (await waiters.replies.pop("release")).succeeded
@@ -297,7 +297,7 @@ async def test_an_outsider_does_not_pass_together_with_a_release(tmp_path) -> No
         assert not (await waiters.replies["outsider"]).succeeded
 
 
-async def test_a_renewal_just_before_the_release_ends_no_turn(tmp_path) -> None:
+async def test_a_renewal_just_before_the_release_ends_no_offer(tmp_path) -> None:
     async with held_lock(tmp_path, 1, 2) as waiters:
         revision = (await waiters.holder.ask(vtp.Read((KEY,)))).items[0].revision
         guards = (vtp.RevisionGuard(KEY, revision),)
@@ -313,24 +313,24 @@ async def test_the_release_of_a_former_holder_calls_nobody(tmp_path) -> None:
         assert await waiters.called(vtp.Atomic((vtp.RevisionGuard(KEY, 99),), (RELEASE,))) == []
 
 
-async def test_an_acquire_without_a_ticket_fails_in_each_turn_and_delays_nothing(tmp_path) -> None:
+async def test_an_acquire_without_a_ticket_fails_in_each_offer_and_delays_nothing(tmp_path) -> None:
     async with held_lock(tmp_path, 1, 2) as waiters:
         assert await waiters.called(RELEASE) == [1]
         for _ in range(2):
             replies = await waiters.holder.ask_all([acquire(), vtp.Set(b"unrelated", b"")])
             assert not replies[0].succeeded
-            waiters.end_turn()
+            waiters.end_offer()
         assert await waiters.acquires(0)
 
 
-async def test_a_guarded_write_that_takes_no_lock_does_not_fail_in_a_turn(tmp_path) -> None:
+async def test_a_guarded_write_that_takes_no_lock_does_not_fail_in_an_offer(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         assert await waiters.called(RELEASE) == [1]
         write = vtp.Atomic((vtp.RevisionGuard(KEY, 0),), (vtp.Set(KEY, b"data"),))
         assert (await waiters.holder.ask(write)).succeeded
 
 
-async def test_the_acquire_of_a_turn_overtakes_no_write_of_its_own_connection(tmp_path) -> None:
+async def test_the_acquire_of_an_offer_overtakes_no_write_of_its_own_connection(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         await waiters.holder.ask(take(key=b"second"))
         waiters.services.write_path.reservations.hold_back(b"second")
@@ -342,9 +342,9 @@ async def test_the_acquire_of_a_turn_overtakes_no_write_of_its_own_connection(tm
 
 
 @pytest.mark.parametrize("outsider", [0, 9], ids=["without a ticket", "at a node without queues"])
-async def test_outsiders_get_an_open_turn_and_a_loop_does_not(tmp_path, monkeypatch, outsider):
-    monkeypatch.setattr(lock_turns, "OPEN_AFTER_TURNS", 2)
-    monkeypatch.setattr(lock_turns, "OPEN_AFTER_SECONDS", 0.0)
+async def test_outsiders_get_an_open_offer_and_a_loop_does_not(tmp_path, monkeypatch, outsider):
+    monkeypatch.setattr(lock_offers, "OPEN_AFTER_OFFERS", 2)
+    monkeypatch.setattr(lock_offers, "OPEN_AFTER_SECONDS", 0.0)
     async with held_lock(tmp_path, 1, 2, 3) as waiters:
         assert not await waiters.acquires(outsider)
         assert await waiters.called(RELEASE, acquire(1), RELEASE, acquire(2), RELEASE) == [1, 2]
@@ -353,7 +353,7 @@ async def test_outsiders_get_an_open_turn_and_a_loop_does_not(tmp_path, monkeypa
         assert await waiters.called(RELEASE) == [3]
 
 
-async def test_a_ticket_that_no_node_reports_gets_an_open_turn_after_one_round(tmp_path) -> None:
+async def test_a_ticket_that_no_node_reports_gets_an_open_offer_after_one_round(tmp_path) -> None:
     async with held_lock(tmp_path, 1, 2, 3) as waiters:
         for _ in range(2):
             assert not await waiters.acquires(9)
@@ -367,7 +367,7 @@ async def test_a_client_without_tickets_has_its_place_and_goes_to_the_back(tmp_p
     wait = vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),))
     async with held_lock(tmp_path, 1) as waiters:
         for name in "ab":
-            await waiters.send(name, wait, TURNS)
+            await waiters.send(name, wait, NO_TICKETS)
         await waiters.add(2)
         assert await waiters.called(RELEASE, acquire(1), RELEASE) == [1, "a"]
         assert not await waiters.acquires(3)
@@ -379,7 +379,7 @@ async def test_a_client_without_tickets_has_its_place_and_goes_to_the_back(tmp_p
 
 async def test_a_client_without_tickets_is_absent_after_a_timeout_and_keeps_its_place(tmp_path):
     async with held_lock(tmp_path) as waiters:
-        await waiters.send("old", vtp.Wait(1, (until_free(1),)), TURNS)
+        await waiters.send("old", vtp.Wait(1, (until_free(1),)), NO_TICKETS)
         assert await waiters.replies.pop("old") == Changed(())
         await waiters.add(2, 3)
         assert await waiters.called(RELEASE, acquire(2)) == [2]
@@ -388,18 +388,18 @@ async def test_a_client_without_tickets_is_absent_after_a_timeout_and_keeps_its_
 
 
 async def test_a_waiter_beyond_the_bound_has_no_place_and_gets_a_free_lock(tmp_path, monkeypatch):
-    monkeypatch.setattr(lock_turns, "PLACES_MAX", 1)
+    monkeypatch.setattr(lock_offers, "PLACES_MAX", 1)
     async with held_lock(tmp_path, 1) as waiters:
         await waiters.holder.ask(take(key=b"second"))
         await waiters.send(2, vtp.Wait(vtp.WAIT_MS_MAX, (until_free(2, b"second"),)))
         assert not await waiters.acquires(3)
-        queues = waiters.services.waits.source._turns._queues
+        queues = waiters.services.waits.source._offers._queues
         assert {key: list(queue.places) for key, queue in queues.items()} == {KEY: [1]}
         await waiters.holder.ask(vtp.Del((b"second",)))
         assert await waiters.replies[2] == Changed((0,))
 
 
-async def test_one_wait_has_its_own_turn_at_each_lock_and_still_watches(tmp_path) -> None:
+async def test_one_wait_has_its_own_offer_at_each_lock_and_still_watches(tmp_path) -> None:
     async with held_lock(tmp_path, 1) as waiters:
         await waiters.holder.ask(take(key=b"second"))
         watch = vtp.Selector(b"new", vtp.Tag(0, 0))
@@ -409,8 +409,8 @@ async def test_one_wait_has_its_own_turn_at_each_lock_and_still_watches(tmp_path
         assert answered == {1: Changed((0,)), 2: Changed((1,)), 3: Changed((1,))}
 
 
-@pytest.mark.parametrize("settings", [TICKETS, TURNS], ids=["ticket", "no ticket"])
-async def test_only_a_user_who_may_write_the_key_can_wait_for_a_turn(tmp_path, settings) -> None:
+@pytest.mark.parametrize("settings", [TICKETS, NO_TICKETS], ids=["ticket", "no ticket"])
+async def test_only_a_user_who_may_write_the_key_can_wait_for_an_offer(tmp_path, settings) -> None:
     wait = vtp.Wait(vtp.WAIT_MS_MAX, (until_free(1),))
     async with serve_in_memory(tmp_path) as server:
         admin, ann = await server.login(), await server.handshake(settings)

@@ -2,19 +2,19 @@
 
 1. A waiter has a *ticket*, and a place in the order of its arrival. It is *present* while its node
    reports it; see `lock_waiters`. An absent waiter keeps its place for a while, and delays nobody.
-2. When the lock is free, the first present waiter is called, and has a *turn*. A waiter that has
-   let its turn pass gets twice the time at the next, so a distant one is served, too.
-3. An acquire with a ticket fails unless it has the turn, or nobody waits. It takes a place instead.
+2. When the lock is free, the first present waiter is called, and has an *offer*. A waiter that
+   has let its offer pass gets twice the time at the next, so a distant one is served, too.
+3. An acquire with a ticket fails unless it has the offer, or nobody waits. It then takes a place.
 4. An *outsider* cannot queue: its acquire has no ticket, or its node has never reported it. Its
-   acquire fails during a turn. Outsiders get an *open* turn now and then, in which nobody is
+   acquire fails during an offer. Outsiders get an *open* offer now and then, in which nobody is
    called. The leader cannot know of all: the HTTP port sends nothing while the lock is held.
-   One with a ticket is known by its second acquire, and gets an open turn once in each round.
-5. The turn begins when the release arrives, which waits a moment for the acquire. So both share one
-   commit, and commits are most of the cost of a lock.
+   One with a ticket is known by its second acquire, and gets an open offer once in each round.
+5. The offer begins when the release arrives, which waits a moment for the acquire. So both share
+   one commit, and commits are most of the cost of a lock.
 6. A value that is no lock is reported to all waiters, since no release will follow.
 7. Nothing is stored, and the guard of an acquire alone decides who holds a lock.
 
-A negative ticket stands for a connection whose acquires have none. Outsiders share its turn.
+A negative ticket stands for a connection whose acquires have none. Outsiders share its offer.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run
 
 
-# Not Final: tests change these. The shortest turn suffices for a waiter in another region.
-TURN_SECONDS = 0.25
-TURN_SECONDS_MAX = 1.0
+# Not Final: tests change these. The shortest offer suffices for a waiter in another region.
+OFFER_SECONDS = 0.25
+OFFER_SECONDS_MAX = 1.0
 RELEASE_WAIT_SECONDS = 0.002
-# An open turn follows after so many turns and so much time, so it takes at most 5 % of the time.
-OPEN_AFTER_TURNS = 16
+# An open offer follows after so many offers and so much time, so it takes at most 5 % of the time.
+OPEN_AFTER_OFFERS = 16
 OPEN_AFTER_SECONDS = 5.0
 # How long a report is valid, and how much longer the place is kept.
 PRESENT_SECONDS = 2.5
@@ -57,7 +57,7 @@ class _Place:
         # The node that has last reported it.
         self.node: str | None = None
         self.present_until = now
-        self.turn_seconds = TURN_SECONDS
+        self.offer_seconds = OFFER_SECONDS
 
 
 class _Queue:
@@ -65,23 +65,23 @@ class _Queue:
         self.key = key
         self.watches = watches
         self.places: dict[int, _Place] = {}
-        # The present turn: its end, its waiter unless it is open, and whether the acquire has come.
+        # The present offer: its end, its waiter unless it is open, and whether its acquire came.
         self.timer: asyncio.Handle | None = None
         self.called: _Place | None = None
         self.is_used = False
-        # The revision whose release has begun the turn, until that is applied; 0 for none.
+        # The revision whose release has begun the offer, until that is applied; 0 for none.
         self.released = 0
         self.held_release: Run | None = None
-        # Since the last open turn.
-        self.turn_count = 0
+        # Since the last open offer.
+        self.offer_count = 0
         self.opened_at = now
         # The last ticket that has tried again without a report.
         self.outsider: int | None = None
 
     def is_open_due(self, now: float) -> bool:
-        if self.outsider in self.places and self.turn_count >= len(self.places):
+        if self.outsider in self.places and self.offer_count >= len(self.places):
             return True
-        return self.turn_count >= OPEN_AFTER_TURNS and now >= self.opened_at + OPEN_AFTER_SECONDS
+        return self.offer_count >= OPEN_AFTER_OFFERS and now >= self.opened_at + OPEN_AFTER_SECONDS
 
     def first(self, now: float) -> _Place | None:
         for place in self.places.values():
@@ -90,8 +90,8 @@ class _Queue:
         return None
 
 
-class LockTurns:
-    """`call` tells a node whose turn it is. For the loop's thread only."""
+class LockOffers:
+    """`call` tells a node which waiter has the offer. For the loop's thread only."""
 
     def __init__(
         self,
@@ -125,7 +125,7 @@ class LockTurns:
         if place is queue.called:
             # The call may have come between two of its WAITs, or its acquire has failed.
             self.call(node, key, ticket)
-        self._begin_turn(queue)
+        self._begin_offer(queue)
 
     def leave(self, node: str, key: bytes, ticket: int) -> None:
         """Note that a waiter is absent, unless another node has reported it since."""
@@ -142,11 +142,11 @@ class LockTurns:
             return
         queue.released = 0
         if is_held or (queue.is_used and not released):
-            self._end_turn(queue)
+            self._end_offer(queue)
             if called is not None and (called.ticket < 0 or not is_held):
                 self._forget(queue, called.ticket)
             self._forget(queue, ticket_of(self._value_of(key)))
-        self._begin_turn(queue)
+        self._begin_offer(queue)
 
     def prune(self) -> None:
         """Forget the waiters that have been absent for long, and the queues without any."""
@@ -162,25 +162,25 @@ class LockTurns:
             self._reservations.set_screen(None)
 
     def _screen(self, run: Run) -> bool:
-        """Apply the rules 3 to 5 to a run; return whether it has the acquire of a turn."""
-        has_turn = False
+        """Apply the rules 3 to 5 to a run; return whether it has the acquire of an offer."""
+        has_offer = False
         for atomic in atomics_of(run):
             for part in atomic.commands:
                 if isinstance(part, Set) and part.key in self._queues and _locks(part, atomic):
                     queue, ticket = self._queues[part.key], ticket_of(part.value)
-                    has_turn |= self._on_acquire(queue, ticket, run, atomic)
+                    has_offer |= self._on_acquire(queue, ticket, run, atomic)
                 elif isinstance(part, Del) and part.keys and part.keys[0] in self._queues:
                     self._on_release(self._queues[part.keys[0]], run, atomic)
-        return has_turn
+        return has_offer
 
     def _on_acquire(self, queue: _Queue, ticket: int, run: Run, acquire: Atomic) -> bool:
         key, called, now = queue.key, queue.called, self._loop.time()
         if called is not None and (called.ticket == ticket or called.ticket < 0 == ticket):
             self._let_release_pass(queue)
             if not queue.is_used:
-                # The commit may take longer than a turn.
+                # The commit may take longer than an offer.
                 queue.is_used = True
-                self._set_timer(queue, TURN_SECONDS_MAX)
+                self._set_timer(queue, OFFER_SECONDS_MAX)
             return True
         if not ticket or (ticket in queue.places and queue.places[ticket].node is None):
             queue.outsider = ticket or queue.outsider
@@ -196,7 +196,7 @@ class LockTurns:
     def _on_release(self, queue: _Queue, run: Run, release: Atomic) -> None:
         key, revision = queue.key, self._revision_of(queue.key)
         is_valid = revision != 0 and RevisionGuard(key, revision) in release.guards
-        # Outsiders learn of a release only after its commit, so their turn begins then.
+        # Outsiders learn of a release only after its commit, so their offer begins then.
         if is_valid and queue.timer is None and not queue.is_open_due(self._loop.time()):
             self._call_first(queue)
             if queue.called is not None:
@@ -211,7 +211,7 @@ class LockTurns:
             # Its owner may have another held run, and then the acquire would overtake it.
             self._reservations.submit_held(run)
 
-    def _begin_turn(self, queue: _Queue) -> None:
+    def _begin_offer(self, queue: _Queue) -> None:
         key = queue.key
         if queue.timer is not None or self._is_held(key):
             return
@@ -228,26 +228,26 @@ class LockTurns:
         if (first := queue.first(now)) is None:
             return
         if queue.is_open_due(now):
-            queue.turn_count, queue.opened_at, queue.outsider = 0, now, None
-            self._set_timer(queue, TURN_SECONDS)
+            queue.offer_count, queue.opened_at, queue.outsider = 0, now, None
+            self._set_timer(queue, OFFER_SECONDS)
         else:
             assert first.node is not None
-            queue.called, queue.turn_count = first, queue.turn_count + 1
-            self._set_timer(queue, first.turn_seconds)
+            queue.called, queue.offer_count = first, queue.offer_count + 1
+            self._set_timer(queue, first.offer_seconds)
             self.call(first.node, queue.key, first.ticket)
 
     def _set_timer(self, queue: _Queue, seconds: float) -> None:
         if queue.timer is not None:
             queue.timer.cancel()
-        queue.timer = self._loop.call_later(seconds, self._pass_turn, queue)
+        queue.timer = self._loop.call_later(seconds, self._expire_offer, queue)
 
-    def _pass_turn(self, queue: _Queue) -> None:
+    def _expire_offer(self, queue: _Queue) -> None:
         if (late := queue.called) is not None:
-            late.turn_seconds = min(2 * late.turn_seconds, TURN_SECONDS_MAX)
-        self._end_turn(queue)
-        self._begin_turn(queue)
+            late.offer_seconds = min(2 * late.offer_seconds, OFFER_SECONDS_MAX)
+        self._end_offer(queue)
+        self._begin_offer(queue)
 
-    def _end_turn(self, queue: _Queue) -> None:
+    def _end_offer(self, queue: _Queue) -> None:
         if queue.timer is not None:
             queue.timer.cancel()
         if queue.called is not None:
