@@ -85,7 +85,7 @@ class ProductionCluster:
             yield cluster.nodes
 
     def work(self) -> None:
-        """Do one round. The nodes take turns at the Redis and HTTP requests."""
+        """Do one round. The nodes alternate in serving the Redis and HTTP requests."""
         self.rounds += 1
         with connect(self._url()) as client, client.lock(f"locks/{self.rounds}", ttl=15):
             client.incr("rounds")

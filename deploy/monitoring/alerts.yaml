@@ -21,7 +21,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} serves no clients; HEALTH gives the reason"
-      # The second term bridges the pauses that the report of a node has if the leaders take turns.
+      # The second term bridges the pauses that the report of a node has if the leaders alternate.
       - alert: VaylixWritesStalled
         expr: vaylix_replication_writes_stalled == 1 or avg_over_time(vaylix_replication_writes_stalled[5m]) > 0.3
         for: 1m

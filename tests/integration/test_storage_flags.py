@@ -32,7 +32,7 @@ LONGEST_PING_SECONDS = 0.1
 ATTEMPTS = 3
 
 
-def turns(wait_seconds: float = 0) -> Iterator[None]:
+def attempts(wait_seconds: float = 0) -> Iterator[None]:
     """Go on for as long as a test may take, or longer; the loop around it ends it."""
     deadline = time.monotonic() + DEADLINE_SECONDS + wait_seconds
     while time.monotonic() < deadline:
@@ -113,7 +113,7 @@ def test_segments_and_snapshots_that_are_too_old_go(tmp_path: Path) -> None:
         grow(client)
         save(client)
         first_segment, first_snapshot = min(sealed(data)), snapshots(data)[0]
-        for _ in turns():
+        for _ in attempts():
             save(client)
             if first_segment not in sealed(data) and first_snapshot not in snapshots(data):
                 break
@@ -159,7 +159,7 @@ def test_expired_keys_are_freed_unread_at_the_configured_interval(tmp_path: Path
         for count in (100, 200):
             assert rare.ask_all(writes) == [Ok()] * 100
             assert client.ask_all(writes) == [Ok()] * 100
-            for _ in turns():
+            for _ in attempts():
                 if expired_count(client.ask(vtp.Metrics())) == count:
                     break
             assert client.ask(vtp.DbSize()) == CountReply(0)
@@ -204,7 +204,7 @@ def watch_them_die(
 ) -> tuple[float, float]:
     """Ping until all keys are freed; return the slowest answer before the first dies, and after."""
     slowest = {False: 0.0, True: 0.0}
-    for _ in turns(wait_seconds=last_ms / 1000 - time.time()):
+    for _ in attempts(wait_seconds=last_ms / 1000 - time.time()):
         is_dying, are_dead = now_ms() >= first_ms, now_ms() > last_ms
         # What is asked of another connection may not hold up this one.
         observer.send([vtp.DbSize(), vtp.Metrics()])

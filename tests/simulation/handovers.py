@@ -37,8 +37,8 @@ class _Handover:
 class Handovers:
     def __init__(self):
         self.site = None
-        # By node: the terms in which it has led, or was asked to. The servers count no more turns.
-        self.turns = defaultdict(set)
+        # By node: the terms in which it has led, or was asked to. No server counts more.
+        self.tenures = defaultdict(set)
         self._drivers = {}
         # By cluster and term.
         self._handovers = {}
@@ -66,7 +66,7 @@ class Handovers:
     def on_transfer(self, driver, name):
         handover = self._last[current_process.get()] = _Handover(name)
         self._handovers[_cluster_id(driver), driver.status.term] = handover
-        self.turns[name].add(driver.status.term + 1)
+        self.tenures[name].add(driver.status.term + 1)
 
     def on_timeout_now(self, message, recipient):
         handover = self._handovers[message.cluster_id, message.term]
@@ -80,7 +80,7 @@ class Handovers:
     def on_log_line(self, process, text):
         if f"] {process.name} leads in term " in text:
             driver = self._drivers[process]
-            self.turns[process.name].add(driver.status.term)
+            self.tenures[process.name].add(driver.status.term)
             self._led.add((_cluster_id(driver), driver.status.term))
         for reason in (each for each in Reason if text.rstrip().endswith(each.value)):
             handover = self._last[process]

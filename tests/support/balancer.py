@@ -25,7 +25,7 @@ class Balancer:
         self._splits = splits
         self._ports = ports
         self._tries = tries or len(ports)
-        self._turns = itertools.cycle(ports)
+        self._rotation = itertools.cycle(ports)
         self._listener = socket.create_server(("127.0.0.1", 0))
         # The open connections to nodes and to clients, with the node of the former.
         self._sockets = {self._listener: ""}
@@ -82,7 +82,7 @@ class Balancer:
             del self._sockets[end]
 
     def _connect(self) -> socket.socket | None:
-        for name in [self.only] if self.only else itertools.islice(self._turns, self._tries):
+        for name in [self.only] if self.only else itertools.islice(self._rotation, self._tries):
             with suppress(OSError):
                 node = socket.create_connection(("127.0.0.1", self._ports[name]))
                 self.latest = name

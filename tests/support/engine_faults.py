@@ -69,7 +69,7 @@ class Workload:
                 tx.check(lock)
                 tx.set("fenced", str(value))
             self.fenced.append((value, lock.token))
-        # So that the other holder gets its turn.
+        # So that the other holder can run.
         self.stopping.wait(self.lock_seconds / 20)
 
     def watch(self, url):

@@ -14,7 +14,7 @@ import pytest
 from support.client_kinds import call, following, kinds, opened
 from vaylix_client import OutcomeUnknownError, connect
 from vaylix_client._aio.dial import dial
-from vaylix_client._aio.pacing import DIALS_PER_TURN, wait_for_turn
+from vaylix_client._aio.pacing import DIALS_PER_TURN, wait_to_dial
 from vaylix_client._base.send_queue import unacknowledged_bytes
 from vaylix_client._base.settings import resolve
 from vaylix_client._connection import leader_watch
@@ -285,7 +285,7 @@ async def test_a_few_dials_begin_in_each_turn_of_the_loop_and_more_in_a_long_one
     monkeypatch.setattr(time, "thread_time", itertools.count(0, turn_seconds).__next__)
 
     async def begin():
-        await wait_for_turn()
+        await wait_to_dial()
         begun.append(None)
 
     begun, counts = [], [0]

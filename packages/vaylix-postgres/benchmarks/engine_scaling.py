@@ -2,7 +2,7 @@
 
 A relay adds latency before the database, so that two cores can show scaling. Each server shares its
 users, and has 128 connections to its Redis port, each with one SET in flight. The keys exist, and
-no two connections write the same one, except in the row with a hot key. Setups take turns, and each
+no two connections write the same one, except in the row with a hot key. Setups alternate, and each
 figure is the median of the rounds. The delay of a watch counts from the OK of the write.
 
 The same runs on an encrypted database, and with `--baseline` on the servers and tables of another
@@ -159,9 +159,9 @@ def measure(name: str, options: argparse.Namespace, stack: ExitStack) -> None:
     rounds = []
     for _ in range(options.rounds):
         # No setup always follows the same one, whose vacuum may still run.
-        turns = random.sample(list(setups.items()), len(setups))
+        order = random.sample(list(setups.items()), len(setups))
         rounds.append(
-            {row: writes_per_second(used, options.seconds, hot) for row, (used, hot) in turns}
+            {row: writes_per_second(used, options.seconds, hot) for row, (used, hot) in order}
         )
     rates = {row: median(each[row] for each in rounds) for row in setups}
     for row, rate in rates.items():

@@ -76,7 +76,7 @@ async def test_batches_on_different_keys_never_abort_each_other(postgres: Postgr
 
 
 @pytest.mark.medium
-async def test_servers_that_have_starved_write_in_turn_and_without_a_retry(
+async def test_servers_that_have_starved_queue_their_writes_and_need_no_retry(
     postgres: Postgres, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def append(number: int, view: EngineView) -> Mapping[bytes, Entry]:
@@ -95,7 +95,7 @@ async def test_servers_that_have_starved_write_in_turn_and_without_a_retry(
         await call
     calls, logged = [], log.stat().st_size
     with psycopg.connect(url) as winner:
-        winner.execute(locks.TAKE_TURN[1].sql)
+        winner.execute(locks.JOIN_QUEUE[1].sql)
         winner.execute("UPDATE vaylix_entries SET value = 'w'")
         for number, store in enumerate(stores):
             calls.append(asyncio.create_task(store.transact([b"a"], partial(append, number))))
@@ -113,11 +113,11 @@ async def test_servers_that_have_starved_write_in_turn_and_without_a_retry(
     [
         ("stalled", "SELECT"),
         ("revoked", "REVOKE ALL ON FUNCTION pg_advisory_xact_lock(bigint) FROM PUBLIC"),
-        ("hurried", "ALTER ROLE without_turn_hurried SET statement_timeout = '1s'"),
+        ("hurried", "ALTER ROLE unqueued_hurried SET statement_timeout = '1s'"),
     ],
 )
-async def test_a_write_that_gets_no_turn_goes_on(postgres, name, obstacle):
-    url, role = postgres.new_database(), f"without_turn_{name}"
+async def test_a_write_that_cannot_queue_goes_on(postgres, name, obstacle):
+    url, role = postgres.new_database(), f"unqueued_{name}"
     await write(owner := PostgresStore(url), {b"a": ENTRY})
     await owner.close()
     postgres.execute(
@@ -130,9 +130,9 @@ async def test_a_write_that_gets_no_turn_goes_on(postgres, name, obstacle):
     store = PostgresStore(url.replace("user=vaylix", f"user={role}"))
     store._contended_until = math.inf
     with psycopg.connect(url) as stalled:
-        stalled.execute(locks.TAKE_TURN[1].sql)
+        stalled.execute(locks.JOIN_QUEUE[1].sql)
         await write(store, {b"b": ENTRY})
-    assert store._turnless_until > 0
+    assert store._unqueued_until > 0
     assert (await store.read([b"b"])).entries == {b"b": ENTRY}
     await store.close()
 

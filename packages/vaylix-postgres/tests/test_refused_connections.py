@@ -31,7 +31,7 @@ async def occupied_store(postgres):
             yield store, views
 
 
-async def test_calls_take_turns_on_the_only_connection(postgres):
+async def test_calls_queue_for_the_only_connection(postgres):
     order = []
 
     async def read(name):

@@ -13,7 +13,7 @@ from support.local_cluster import LocalCluster, forwarded_results, lose_messages
 from support.resp import Failure, connect_twice, login_with, serve_resp, serve_valkey
 from vaylix_resp._connection.encoded import CUT_BYTES_MAX, SKIPPED_CUT_COUNT
 from vaylix_resp._jobs import edit_gate, service
-from vaylix_resp._jobs.batch import SENT_STEPS_PER_TURN
+from vaylix_resp._jobs.batch import SENT_STEPS_PER_SLICE
 from vaylix_resp._scripts import runner
 from vaylix_resp._scripts.cache import digest_of
 from vaylix_resp._scripts.encoded import jobs
@@ -267,7 +267,7 @@ async def test_a_get_does_not_share_the_refusal_of_a_script(tmp_path, word):
 
 async def test_a_job_among_many_scripts_leaves_them_native(tmp_path, forms):
     async with serve_resp(tmp_path) as server:
-        *clients, other = [await server.login() for _ in range(2 + SENT_STEPS_PER_TURN // 16)]
+        *clients, other = [await server.login() for _ in range(2 + SENT_STEPS_PER_SLICE // 16)]
         asked = [client.ask_all(*[INCR] * 16) for client in clients]
         *replies, mixed = await asyncio.gather(*asked, other.ask_all(INCR, "TTL n", INCR))
     assert all(each == list(range(each[0], each[0] + 16)) for each in replies)
@@ -277,7 +277,7 @@ async def test_a_job_among_many_scripts_leaves_them_native(tmp_path, forms):
 @pytest.mark.parametrize("is_native_busy", [True, False])
 async def test_a_busy_form_does_not_starve_the_other(tmp_path, monkeypatch, is_native_busy):
     monkeypatch.setattr(service, "BATCH_STEPS_MAX", 1)
-    monkeypatch.setattr(service, "SENT_STEPS_PER_TURN", 0)
+    monkeypatch.setattr(service, "SENT_STEPS_PER_SLICE", 0)
     native, job = [INCR], [INCR, "TTL n"]
     busy, rare = (native, job) if is_native_busy else (job, native)
     async with serve_resp(tmp_path) as server:

@@ -80,8 +80,8 @@ async def test_other_clients_are_served_while_a_large_hash_is_listed(tmp_path, m
     async with serve_resp(tmp_path) as server:
         client, other = await server.login(), await server.login()
         await client.ask(["HSET", "h", *range(40_000)])
-        # Each page then ends a turn, however fast the machine is.
-        monkeypatch.setattr("vaylix_resp._jobs.evaluation.TURN_SECONDS", 0.0)
+        # Each page then ends a time slice, however fast the machine is.
+        monkeypatch.setattr("vaylix_resp._jobs.evaluation.SLICE_SECONDS", 0.0)
         client.send("HGETALL h")
         head, served = asyncio.create_task(client.reader.readline()), 0
         while not head.done():

@@ -140,7 +140,7 @@ async def test_scripts_write_nothing_if_their_right_ends_while_they_run_or_wait(
 
 @pytest.mark.medium
 @pytest.mark.parametrize("is_transaction", [False, True])
-async def test_scripts_with_messages_of_their_own_share_one_turn_at_the_worker(
+async def test_scripts_with_messages_of_their_own_share_one_slice_of_the_worker(
     tmp_path, messages, is_transaction
 ):
     async with serve_resp(tmp_path) as server:

@@ -376,7 +376,7 @@ async def test_the_worker_cannot_write_for_a_script_that_it_has_not_answered(mon
     ids=["elements", "commands", "writes"],
 )
 async def test_the_loop_can_serve_others_after_each_check_of_an_outcome(monkeypatch, outcome):
-    monkeypatch.setattr(_evaluation, "TURN_SECONDS", 0)
+    monkeypatch.setattr(_evaluation, "SLICE_SECONDS", 0)
     answer_with(monkeypatch, outcome)
     scripts = Scripts(lambda _: None)
     excerpt = Excerpt([vtp.Item(key, None, 0, 0) for key in KEYS], 1)

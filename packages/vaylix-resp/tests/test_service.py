@@ -588,7 +588,7 @@ async def test_a_batch_that_grows_waits_for_memory_while_it_holds_none(tmp_path)
 
 
 async def test_a_long_transaction_lets_others_run_between_its_steps(tmp_path, monkeypatch):
-    monkeypatch.setattr(_evaluation, "TURN_SECONDS", 0)
+    monkeypatch.setattr(_evaluation, "SLICE_SECONDS", 0)
     async with bench_in(tmp_path) as bench:
         answer, recorded = bench.submit(transaction(["APPEND k x"] * 50)), set()
         while not answer.done():

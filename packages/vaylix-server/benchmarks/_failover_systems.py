@@ -106,10 +106,10 @@ class Vaylix:
 
     @asynccontextmanager
     async def _connect_to_balancer(self, node: int) -> AsyncIterator[Increment]:
-        # Other clients of a balancer leave its turn at any node, also at the one that has failed.
-        turns = itertools.islice(itertools.cycle(self._ports), random.choice(NODES), None)
+        # Other clients of a balancer leave its rotation at any node, also at the failed one.
+        rotation = itertools.islice(itertools.cycle(self._ports), random.choice(NODES), None)
         async with (
-            _balance(itertools.chain([self._ports[node]], turns)) as port,
+            _balance(itertools.chain([self._ports[node]], rotation)) as port,
             self._connect_python([port]) as increment,
         ):
             yield increment
@@ -153,7 +153,7 @@ class Vaylix:
 
 
 @asynccontextmanager
-async def _balance(turns: Iterator[int]) -> AsyncIterator[int]:
+async def _balance(rotation: Iterator[int]) -> AsyncIterator[int]:
     """Yield the port of a balancer that checks no health, and tries no second node."""
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -165,7 +165,7 @@ async def _balance(turns: Iterator[int]) -> AsyncIterator[int]:
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError, asyncio.CancelledError):
-            far_reader, far_writer = await asyncio.open_connection(_HOST, next(turns))
+            far_reader, far_writer = await asyncio.open_connection(_HOST, next(rotation))
             await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
 
     with closing(await asyncio.start_server(serve, _HOST, 0)) as server:

@@ -131,7 +131,7 @@ class Writer:
             self._must_move = False
             try:
                 async with self.kind.connect(self._node) as increment:
-                    while await self._wait_for_turn():
+                    while await self._wait_until_due():
                         await self._write(increment)
             except (OSError, ReplyError, ClientError) as error:
                 await self._count(error)
@@ -166,7 +166,7 @@ class Writer:
         """Return whether the counter can have this value: a failed write may have been applied."""
         return max(self.acknowledged, self.value) <= value <= self.acknowledged + self.failed
 
-    async def _wait_for_turn(self) -> bool:
+    async def _wait_until_due(self) -> bool:
         """Return whether to write on the present connection."""
         await self._may_write.wait()
         return not (self._must_move or self._is_over)

@@ -44,7 +44,7 @@ def main() -> None:
 def measure(
     binary: Path, targets: list[Target], shape: tuple[int, int], workload: str
 ) -> list[Figures]:
-    """Return medians of rounds that take turns: the disk has better and worse minutes."""
+    """Return medians of rounds that alternate: the disk has better and worse minutes."""
     runs: list[list[Figures]] = [[] for _ in targets]
     for _ in range(ROUNDS):
         for keys, target, mine in zip(KEYS, targets, runs, strict=True):

@@ -7,7 +7,7 @@ write-ahead log with `synchronous=FULL`; by default neither syncs a commit. None
 
 Values are 100 random bytes, and a batch has 1 000 keys. `open` includes one read. `import` is the
 CPU time of the import statement in a new process. `disk` is the closed directory with all keys,
-`rewritten` one whose only key of 100 kB was written 300 times. The libraries take turns, and each
+`rewritten` one whose only key of 100 kB was written 300 times. The libraries alternate, and each
 figure is the median of the rounds; `set/s` is from the median time of a write.
 """
 
@@ -131,7 +131,7 @@ def disk_mb(path: Path) -> float:
 
 
 def set_rates(items: Items) -> dict[str, float]:
-    """Take turns after each write, since the time of a sync varies more than the libraries do."""
+    """Alternate after each write, since the time of a sync varies more than the libraries do."""
     rates: dict[str, list[float]] = {name: [] for name in LIBRARIES}
     with ExitStack() as stack:
         databases = []

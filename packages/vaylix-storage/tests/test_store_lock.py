@@ -98,7 +98,7 @@ def test_a_directory_that_another_process_creates_meanwhile_is_opened(tmp_path, 
 
 
 @pytest.mark.medium
-def test_short_lived_processes_take_turns(tmp_path):
+def test_short_lived_processes_queue_for_the_store(tmp_path):
     command = [sys.executable, "-c", COUNT_TO_TEN, tmp_path / "new"]
     processes = [subprocess.Popen(command) for _ in range(3)]
     assert [process.wait() for process in processes] == [0, 0, 0]

@@ -10,7 +10,7 @@ from simulation.reached import State, reach
 from simulation.rules import eventually, expect
 
 _OF_A_VOTER = {"needs_cluster": True, "needs_running_node": True, "needs_writes": True}
-# The wait of a node that has had two turns. Longer ones would only take CPU time.
+# The wait of a node that has had two tenures. Longer ones would only take CPU time.
 _WAIT_SECONDS = 40
 
 
@@ -40,7 +40,7 @@ async def prefer_behind_cut(site, node):
 async def _settle(site, node):
     await invariants.check(site)
     skip_unless(site.accepts_writes and node.is_voter and node in site.ready)
-    skip_unless(len(handovers.turns[node.name]) <= 2)
+    skip_unless(len(handovers.tenures[node.name]) <= 2)
 
 
 async def _raise_priority(site, node):

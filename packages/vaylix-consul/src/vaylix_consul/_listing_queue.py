@@ -31,16 +31,16 @@ class ListingQueue:
         if self._running_count < RUNNING_MAX:
             self._running_count += 1
             return
-        turn = asyncio.get_running_loop().create_future()
-        heappush(self._waiting, (self._progress + key_count, next(self._serials), key_count, turn))
-        await turn
+        ready = asyncio.get_running_loop().create_future()
+        heappush(self._waiting, (self._progress + key_count, next(self._serials), key_count, ready))
+        await ready
 
     def leave(self) -> None:
         """Let the next listing work."""
         while self._waiting:
-            *_, key_count, turn = heappop(self._waiting)
-            if not turn.cancelled():
+            *_, key_count, ready = heappop(self._waiting)
+            if not ready.cancelled():
                 self._progress += key_count / (len(self._waiting) + 1)
-                turn.set_result(None)
+                ready.set_result(None)
                 return
         self._running_count -= 1

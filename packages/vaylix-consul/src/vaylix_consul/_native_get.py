@@ -2,7 +2,7 @@
 
 The server checks rights and limits. Whatever it refuses or fails to read, and any large value, is
 answered by `_reads` instead, which words the errors, outlasts an election, reserves memory and
-takes turns with other requests.
+alternates with other requests.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 TURN_BYTES: Final = 512 * 1024
 
 
-class Turns:
+class TurnBudget:
     """Spreads work over turns of the loop: one write can wake thousands of blocking queries."""
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class ConsulService:
         self.context = context
         self.retry_seconds = retry_seconds
         self.reads = ReadBatches()
-        self.turns = Turns()
+        self.turn_budget = TurnBudget()
         self.clock = ClockWatch(context.status)
         # Of `Store.attempt_in_queue`; at most one for each request in progress.
         self.queues: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()

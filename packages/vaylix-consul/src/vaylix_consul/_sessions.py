@@ -30,7 +30,7 @@ from vaylix_protocol import ErrorCode
 async def create(store: Store, _name: bytes, _query: dict[str, str], body: bytes) -> Response:
     """Make a session."""
     await admit_change(store)
-    await store.turns.take(4 * len(body))
+    await store.turn_budget.take(4 * len(body))
     session = new_session(body, store.context.status.node_name(), store.username)
     session_id = str(uuid.uuid4())
     name = record_name(session_id)
@@ -88,7 +88,7 @@ async def holdings_of(store: Store, item: vtp.Item, session: Session) -> Holding
     for start in range(0, len(session.keys), size):
         keys = [key.encode() for key in session.keys[start : start + size]]
         view = await store.read(tuple(key + end for key in keys for end in (META, LOCK)))
-        await store.turns.take(KEY_WORK_BYTES * len(keys))
+        await store.turn_budget.take(KEY_WORK_BYTES * len(keys))
         # A key that another port has deleted counts as held, since that port may set it again.
         items |= view.items | {key: vtp.Item(key, b"", 1, 0) for key in keys}
         entries = [entry_of(key, items, view.now_ms) for key in keys]

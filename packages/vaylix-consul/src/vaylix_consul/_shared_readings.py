@@ -76,9 +76,9 @@ async def _read_for_all(
         outcome = replace(outcome, response=replace(outcome.response, sharer_count=count + 1))
     size = max(_ANSWER_BYTES, len(outcome.response.body))
     for _ in range(count):
-        await store.turns.take(size)
-        if not (turn := queue.popleft()).cancelled():
-            turn.set_result(outcome)
+        await store.turn_budget.take(size)
+        if not (waiter := queue.popleft()).cancelled():
+            waiter.set_result(outcome)
     if isinstance(outcome, HttpError):
         raise outcome
     return outcome

@@ -60,9 +60,9 @@ async def delete(store: Store, key: bytes, query: dict[str, str], _body: bytes) 
 
 async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: bytes) -> Response:
     """Carry out all operations, or none."""
-    await store.turns.take(4 * len(body))
+    await store.turn_budget.take(4 * len(body))
     operations = operations_of(body)
-    await store.turns.take(KEY_WORK_BYTES * len(operations))
+    await store.turn_budget.take(KEY_WORK_BYTES * len(operations))
     store.announce_write([each.key for each in operations if each.verb in _KEY_WRITES])
     for operation in operations:
         # The index in the result of a `set` shows whether the key had that value.
@@ -165,7 +165,7 @@ async def _transact(
             ITEM_BYTES + len(each.key) + len(each.value or b"") for each in evaluation.results
         )
         store.charge(size)
-        await store.turns.take(size)
+        await store.turn_budget.take(size)
     if (atomic := evaluation.atomic()) is None:
         return evaluation, 0
     try:
@@ -203,7 +203,7 @@ async def _read(store: Store, operations: Sequence[Operation], session_ids: set[
         # The first read of a key wins: if it was for a delete, no later operation sees the value.
         view = View(tree.items | view.items, view.now_ms)
     if len(view.items) > 5:
-        await store.turns.take(KEY_WORK_BYTES * len(view.items))
+        await store.turn_budget.take(KEY_WORK_BYTES * len(view.items))
     return view
 
 
@@ -212,7 +212,7 @@ async def _delete_page(store: Store, prefix: bytes, after: bytes | None) -> byte
     settings = store.context.settings
     count = max(1, min(TREE_KEYS_MAX, settings.max_keys_per_batch // 2))
     page = await store.page(prefix, after, count)
-    await store.turns.take(KEY_WORK_BYTES * len(page.items))
+    await store.turn_budget.take(KEY_WORK_BYTES * len(page.items))
     items = {item.key: item for item in page.items}
     for deletion in deletions(items, page.now_ms, settings.max_key_bytes):
         try:

@@ -16,7 +16,7 @@ from vaylix_node._errors import DirectoryError, NodeStoppedError
 from vaylix_node._machine import PersistentStateMachine, StateMachine
 from vaylix_node._messages import COMMANDS, CommandSequence
 from vaylix_node._snapshot_format import read_command_index, read_state
-from vaylix_node.internal.raft.driver import TURN_SECONDS
+from vaylix_node.internal.raft.driver import SLICE_SECONDS
 from vaylix_storage import SnapshotMeta
 from vaylix_storage.errors import StorageError
 
@@ -47,7 +47,7 @@ class Replica:
         # The rest of a batch that is applied in part.
         self._steps: Iterator[bool] | None = None
         # The time until the next yield. It spans batches, since one turn may bring thousands.
-        self._remaining_seconds = TURN_SECONDS
+        self._remaining_seconds = SLICE_SECONDS
         self.index = self.term = self._time_ms = 0
         # Of the last command. Entries of Raft may follow it, which the machine never sees.
         self.command_index = 0
@@ -70,7 +70,7 @@ class Replica:
 
     def end_turn(self) -> None:
         """Renew the time budget, since a needless yield would split the callers of a batch."""
-        self._remaining_seconds = TURN_SECONDS
+        self._remaining_seconds = SLICE_SECONDS
 
     def _apply_in_steps(self, batch: Batch, on_applied: _OnApplied) -> Iterator[bool]:
         apply: Callable[..., object] = self.machine.apply
@@ -83,7 +83,7 @@ class Replica:
                 if monotonic() >= deadline:
                     on_applied(run, results)
                     yield True
-                    deadline = monotonic() + TURN_SECONDS
+                    deadline = monotonic() + SLICE_SECONDS
                 try:
                     if not takes_index:
                         results.append(apply(command))

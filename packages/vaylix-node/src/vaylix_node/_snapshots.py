@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_node._errors import NodeError
 from vaylix_node._logging import LOGGER
 from vaylix_node._snapshot_format import STATE, encode_state, with_command_index
-from vaylix_node.internal.raft.driver import TURN_SECONDS
+from vaylix_node.internal.raft.driver import SLICE_SECONDS
 from vaylix_node.internal.system.constants import ENTRY
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_storage import Log
@@ -213,14 +213,14 @@ class Snapshotter:
         LOGGER.debug("%s: took a snapshot of %d bytes", driver.status.node_id, state_bytes)
 
     async def _write(self, sink: SnapshotSink, parts: Iterator[bytes]) -> int:
-        """Return the size of the state. The loop runs after each block, or `TURN_SECONDS`."""
+        """Return the size of the state. The loop runs after each block, or `SLICE_SECONDS`."""
         self._check()
         buffer, written_bytes, began = bytearray(), 0, monotonic()
         for part in parts:
             buffer += part
             if len(buffer) >= _BLOCK_BYTES:
                 written_bytes += await asyncio.to_thread(_drain, sink, buffer)
-            elif monotonic() - began >= TURN_SECONDS:
+            elif monotonic() - began >= SLICE_SECONDS:
                 await asyncio.sleep(0)
             else:
                 continue

@@ -518,13 +518,13 @@ ROTATIONS = ["rename", "create", "copytruncate", "compress"]
 async def test_a_running_server_names_logrotate_and_resumes_after_either_remedy(
     tmp_path, monkeypatch, how, is_put_back
 ):
-    def open_in_turn(*arguments, **options):
-        with turn:
+    def open_with_lock(*arguments, **options):
+        with lock:
             return open_log(*arguments, **options)
 
     # At this rate of retries, one could meet a half-applied remedy.
-    turn, open_log = threading.Lock(), AuditLog.open
-    monkeypatch.setattr(AuditLog, "open", open_in_turn)
+    lock, open_log = threading.Lock(), AuditLog.open
+    monkeypatch.setattr(AuditLog, "open", open_with_lock)
     monkeypatch.setattr("vaylix_server.audit.trail.REOPEN_SECONDS", 0.01)
     path = tmp_path / "data" / "audit.log"
     async with serve_in_memory(tmp_path, QUIET) as server:
@@ -537,7 +537,7 @@ async def test_a_running_server_names_logrotate_and_resumes_after_either_remedy(
         while problems.reason is None:
             await asyncio.sleep(0.01)
         assert "logrotate, has moved or emptied audit.log (found audit.log.1" in problems.reason
-        with turn:
+        with lock:
             if is_put_back:
                 path.write_bytes(content)
             else:

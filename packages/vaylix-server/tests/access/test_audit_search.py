@@ -34,9 +34,7 @@ async def test_a_bad_cursor_or_count_is_explained(tmp_path, fields, message):
     assert message in reply.message
 
 
-async def test_searches_take_turns_on_a_thread_while_other_requests_are_served(
-    tmp_path, monkeypatch
-):
+async def test_searches_queue_for_a_thread_while_other_requests_are_served(tmp_path, monkeypatch):
     loop, begun, may_end = asyncio.get_running_loop(), asyncio.Queue(), threading.Event()
     only_one = threading.Lock()
 

@@ -1,4 +1,4 @@
-"""Logins that wait for their turn, and how the server learns that a client has gone."""
+"""Logins that wait in the queue, and how the server learns that a client has gone."""
 
 from __future__ import annotations
 

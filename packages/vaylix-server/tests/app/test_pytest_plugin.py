@@ -21,8 +21,8 @@ import vaylix_client
 from vaylix_client import blocking, errors
 
 
-@pytest.mark.parametrize("turn", range(2))
-def test_each_test_has_new_keys_and_users(vaylix_url, turn):
+@pytest.mark.parametrize("repetition", range(2))
+def test_each_test_has_new_keys_and_users(vaylix_url, repetition):
     assert "@127.0.0.1:" in vaylix_url
     with blocking.connect(vaylix_url) as client:
         assert client.dbsize() == 0

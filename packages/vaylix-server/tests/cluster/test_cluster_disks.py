@@ -239,7 +239,7 @@ def test_a_leader_with_a_slow_disk_stays_unless_a_majority_is_much_quicker(other
 
 
 async def stutter(world, nodes, slow: float, quick: float, *, times: int) -> None:
-    """Write, while the disks that `nodes()` returns are slow and quick in turns."""
+    """Write, while the disks that `nodes()` returns are alternately slow and quick."""
     for _ in range(times):
         stuttering = nodes()
         for sync_seconds, seconds in (0.8, slow), (0, quick):

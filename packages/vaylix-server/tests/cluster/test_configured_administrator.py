@@ -91,15 +91,15 @@ async def test_new_credentials_on_all_nodes_are_logged_once(tmp_path, monkeypatc
         nodes = cluster.nodes
         await stop_all(nodes)
         with monkeypatch.context() as patch:
-            # The leader logs a request that arrives after the turn.
-            patch.setattr(administrator, "_TURN_RETRIES", math.inf)
+            # The leader logs a request that arrives after the interval.
+            patch.setattr(administrator, "_INTERVAL_RETRIES", math.inf)
             for node in nodes:
                 await start(node, user=user, password=SECOND)
             await settle(nodes)
         assert len(logged_hashes(nodes[0], SECOND)) == 1
         leader = await alter(nodes, user)
         for node in nodes:
-            node.server.services.cluster._administrator._turn_ends_at = 0
+            node.server.services.cluster._administrator._next_write_at = 0
         await asyncio.sleep(5 * RETRY_SECONDS)
         assert list(access(leader).users) == [user]
         assert has_password(leader, ALTERED, user)

@@ -203,10 +203,10 @@ class TestServers:
                 await shows(best, f"member.{node.name}.state", "ok")
             await cluster.roles()
             assert await makes_no_transfer(best)
-            turns = far.output.getvalue().count(f"{far.name} leads in term")
+            tenures = far.output.getvalue().count(f"{far.name} leads in term")
             await best.stop()
             await leads(near)
-            assert far.output.getvalue().count(f"{far.name} leads in term") == turns
+            assert far.output.getvalue().count(f"{far.name} leads in term") == tenures
             await shows(far, f"member.{near.name}.priority", "2")
             await best.start()
             await leads(best)

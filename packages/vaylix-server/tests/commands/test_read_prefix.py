@@ -102,7 +102,7 @@ async def test_after_a_mass_expiry_only_its_prefix_waits_until_the_keys_are_free
         assert table.entry_count <= index_builder.DEAD_KEYS_MAX
 
 
-async def test_readers_of_a_large_prefix_take_turns_with_other_clients(tmp_path) -> None:
+async def test_readers_of_a_large_prefix_alternate_with_other_clients(tmp_path) -> None:
     async with serve_in_memory(tmp_path, OPEN) as server:
         other, *readers = [await server.handshake() for _ in range(31)]
         fill(server, ROUND_KEYS)

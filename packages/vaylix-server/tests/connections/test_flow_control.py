@@ -546,7 +546,7 @@ def send_in_one_write(client: WireClient, commands: list[vtp.Command]) -> None:
 
 
 @pytest.mark.parametrize("first", [[], [vtp.Set(b"k", b"v")]], ids=["reads", "behind a write"])
-async def test_between_the_commands_of_one_client_others_have_their_turn(
+async def test_between_the_commands_of_one_client_others_are_served(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: list[vtp.Command]
 ) -> None:
     """A pipeline of 3000 SCANs held everybody else up for twelve seconds."""
@@ -554,7 +554,7 @@ async def test_between_the_commands_of_one_client_others_have_their_turn(
         greedy, other = await server.login(), await server.login()
         metrics = server.server.services.metrics
         before = metrics.requests
-        monkeypatch.setattr(session_module, "TURN_SECONDS", 0.0)
+        monkeypatch.setattr(session_module, "SLICE_SECONDS", 0.0)
         scans: list[vtp.Command] = [vtp.Scan(0, None, count) for count in range(100)]
         send_in_one_write(greedy, [*first, *scans])
         while metrics.requests == before:
@@ -565,15 +565,15 @@ async def test_between_the_commands_of_one_client_others_have_their_turn(
             await greedy.receive()
 
 
-async def test_what_waits_for_its_turn_is_answered_before_the_end(
+async def test_what_waits_for_a_time_slice_is_answered_before_the_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
-        monkeypatch.setattr(session_module, "TURN_SECONDS", 0.0)
+        monkeypatch.setattr(session_module, "SLICE_SECONDS", 0.0)
         pings: list[vtp.Command] = [vtp.Ping(b"%d" % number) for number in range(20)]
         send_in_one_write(client, pings)
-        while not session_of(server)._holds & Hold.TURN:
+        while not session_of(server)._holds & Hold.SLICE:
             await asyncio.sleep(0)
         async with asyncio.timeout(30):
             await server.server.stop()

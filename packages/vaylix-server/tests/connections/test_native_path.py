@@ -186,8 +186,8 @@ async def serve(directory: Path, name: str, *, native: bool) -> Traces:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("vaylix_server.app.composition.wall_ms", lambda: now_ms)
         patch.setattr("vaylix_server.app.composition.boot_ms", lambda: now_ms)
-        # Where turns end decides how many requests are counted before a connection is dropped.
-        patch.setattr("vaylix_server.connections.session.TURN_SECONDS", 3600)
+        # Where slices end decides how many requests are counted before a connection is dropped.
+        patch.setattr("vaylix_server.connections.session.SLICE_SECONDS", 3600)
         patch.setattr("vaylix_storage.keyspace._forms.IS_NATIVE", native)
         patch.setattr(vtp2, "IS_NATIVE", native)
         patch.setattr(DataPath, "serve", count_and_serve)

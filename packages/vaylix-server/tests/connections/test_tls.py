@@ -599,9 +599,9 @@ def test_an_authority_is_forgotten_some_time_after_its_last_connection(files):
         context.wrap_bio(back, there, server_hostname="127.0.0.1"),
         tls.server_context(files.settings()).wrap_bio(there, back, server_side=True),
     ]
-    for turn in range(3):
+    for step in range(3):
         with suppress(ssl.SSLWantReadError):
-            sides[turn % 2].do_handshake()
+            sides[step % 2].do_handshake()
     use.refresh(SOON)
     sides.clear()
     use.refresh(SOON + RECENT)

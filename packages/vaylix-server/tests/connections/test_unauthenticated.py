@@ -42,7 +42,7 @@ def logins(monkeypatch: pytest.MonkeyPatch) -> PendingLogins:
 @pytest.fixture
 def one_request_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that pipelines is never without work in progress."""
-    monkeypatch.setattr("vaylix_server.connections.session.TURN_SECONDS", 0.0)
+    monkeypatch.setattr("vaylix_server.connections.session.SLICE_SECONDS", 0.0)
 
 
 async def monitor_of(server: MemoryServer) -> WireClient:

@@ -143,7 +143,7 @@ def small_budget(monkeypatch):
     # So that the order of evictions does not depend on the speed of the machine.
     monkeypatch.setattr(throttle, "STALL_SECONDS", 3600)
     monkeypatch.setattr(throttle, "PERMIT_IDLE_SECONDS", 0)
-    monkeypatch.setattr("vaylix_server.connections.session.TURN_SECONDS", 3600)
+    monkeypatch.setattr("vaylix_server.connections.session.SLICE_SECONDS", 3600)
 
 
 def frame(client, command, number=1):

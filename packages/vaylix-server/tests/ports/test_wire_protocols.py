@@ -428,7 +428,7 @@ class Skipping(AppendingCodec):
 
 
 async def test_decoding_goes_on_in_turns_while_a_codec_returns_no_event(tmp_path, monkeypatch):
-    monkeypatch.setattr("vaylix_server.connections.session.TURN_SECONDS", 0.0)
+    monkeypatch.setattr("vaylix_server.connections.session.SLICE_SECONDS", 0.0)
     async with serve(tmp_path, Skipping, disable_auth=True) as served:
         slow, other = served.connect(), served.connect()
         assert await slow.ask("GET k") == ["NONE"]

@@ -110,7 +110,7 @@ async def test_no_answer_rests_on_a_query_that_began_too_early(tmp_path: Path) -
         assert await late.receive() == vtp.Changed(())
 
 
-async def test_waiters_share_bounded_queries_without_values_and_each_gets_its_turn(
+async def test_waiters_share_bounded_queries_without_values_and_none_starves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(engine_tags, "SELECTORS_MAX", 4)

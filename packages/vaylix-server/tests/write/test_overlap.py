@@ -184,7 +184,7 @@ async def test_the_next_batch_starts_before_the_answers_are_made() -> None:
 @pytest.mark.parametrize(
     ("sync_seconds", "count"), [(QUICK, OVERLAP_COMMANDS), (SLOW, OVERLAP_COMMANDS - 1)]
 )
-async def test_what_is_not_worth_a_thread_hand_off_is_left_to_the_turn(
+async def test_what_is_not_worth_a_thread_hand_off_is_left_to_the_dispatch(
     sync_seconds: float, count: int
 ) -> None:
     lab = Lab(sync_seconds)
@@ -227,7 +227,7 @@ async def test_a_batch_starts_early_once_gathering_takes_half_a_sync(
     lab.path.close()
 
 
-async def test_reads_that_stand_first_wait_for_their_turn() -> None:
+async def test_reads_that_stand_first_wait_for_the_dispatch() -> None:
     """They make no batch, and what they read is written by the batch before them."""
     lab = Lab(SLOW)
     owner = Owner(lab.path)

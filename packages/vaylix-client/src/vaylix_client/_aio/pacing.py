@@ -26,7 +26,7 @@ _queues: Final[WeakKeyDictionary[asyncio.AbstractEventLoop, deque[asyncio.Future
 )
 
 
-async def wait_for_turn() -> None:
+async def wait_to_dial() -> None:
     """Return when the caller may dial: at once, unless others have just done so."""
     loop = asyncio.get_running_loop()
     queue = _queues.get(loop)
@@ -34,8 +34,8 @@ async def wait_for_turn() -> None:
         _queues[loop] = deque()
         loop.call_soon(_admit, loop, time.thread_time())
     else:
-        queue.append(turn := loop.create_future())
-        await turn
+        queue.append(waiter := loop.create_future())
+        await waiter
 
 
 class HelloTimer:
@@ -65,7 +65,7 @@ def _admit(loop: asyncio.AbstractEventLoop, turn_began: float) -> None:
     now = time.thread_time()
     count = DIALS_PER_TURN + int((now - turn_began) / _CPU_SECONDS_PER_DIAL)
     while queue and count:
-        if not (turn := queue.popleft()).done():
-            turn.set_result(None)
+        if not (waiter := queue.popleft()).done():
+            waiter.set_result(None)
             count -= 1
     loop.call_soon(_admit, loop, now)

@@ -38,7 +38,7 @@ LIMITS: Final = (
     Statement(b"SET LOCAL idle_in_transaction_session_timeout = '5s'"),
 )
 # Those who wait for a row race for it, but this lock is granted in order. It protects no data.
-TAKE_TURN: Final = (
+JOIN_QUEUE: Final = (
     Statement(b"SET LOCAL lock_timeout = '3s'"),
     Statement(
         b"SELECT pg_advisory_xact_lock("

@@ -1,6 +1,6 @@
-"""The waiting jobs of one kind, in both forms. A batch has jobs of one form, so these take turns.
+"""The waiting jobs of one kind, in both forms. A batch has jobs of one form, so these alternate.
 
-- A turn lasts for as many jobs as were waiting when it began. So neither form starves, and a rare
+- A phase lasts for as many jobs as were waiting when it began. So neither form starves, and a rare
   job of the reference costs the encoded ones only one further sync.
 - A job may overtake those of the other form. That keeps the order of each connection, which has one
   job at a time.
@@ -23,9 +23,9 @@ class JobQueue:
     def __init__(self) -> None:
         self.decoded: deque[Pending] = deque()
         self.encoded: deque[EncodedJob] = deque()
-        self._is_encoded_turn = False
-        # How many further jobs the present turn lasts for.
-        self._turn_count = 0
+        self._is_encoded_phase = False
+        # How many further jobs the present phase lasts for.
+        self._phase_count = 0
 
     def __len__(self) -> int:
         return len(self.decoded) + len(self.encoded)
@@ -48,22 +48,22 @@ class JobQueue:
             while encoded:
                 decoded.append(encoded.popleft().decoded())
         if not (encoded and decoded):
-            self._begin_turn(is_encoded=bool(encoded))
-        elif self._turn_count <= 0:
-            self._begin_turn(is_encoded=not self._is_encoded_turn)
-        return self._is_encoded_turn
+            self._begin_phase(is_encoded=bool(encoded))
+        elif self._phase_count <= 0:
+            self._begin_phase(is_encoded=not self._is_encoded_phase)
+        return self._is_encoded_phase
 
     def end_batch(self, taken_count: int, left: list[Pending | EncodedJob]) -> None:
         """Count the jobs of a batch, and return those that it has left to the front."""
-        self._turn_count -= taken_count
+        self._phase_count -= taken_count
         for job in reversed(left):
             if isinstance(job, EncodedJob):
                 self.encoded.appendleft(job)
                 continue
             self.decoded.appendleft(job)
-            if self._is_encoded_turn:
+            if self._is_encoded_phase:
                 # Its conflict may have reserved keys, for which an encoded batch would wait.
-                self._turn_count = 0
+                self._phase_count = 0
 
     def remove_closed(self) -> list[Pending | EncodedJob]:
         """Remove and return the jobs of closed connections."""
@@ -75,6 +75,6 @@ class JobQueue:
                 self.append(job)
         return [job for job in jobs if not job.client.is_connected]
 
-    def _begin_turn(self, *, is_encoded: bool) -> None:
-        self._is_encoded_turn = is_encoded
-        self._turn_count = len(self.encoded) if is_encoded else len(self.decoded)
+    def _begin_phase(self, *, is_encoded: bool) -> None:
+        self._is_encoded_phase = is_encoded
+        self._phase_count = len(self.encoded) if is_encoded else len(self.decoded)

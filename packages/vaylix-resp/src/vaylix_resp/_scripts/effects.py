@@ -16,7 +16,7 @@ from vaylix_resp._wire.values import Error, error_of
 
 if TYPE_CHECKING:
     from vaylix_resp._commands import Excerpt
-    from vaylix_resp._jobs.evaluation import Turn
+    from vaylix_resp._jobs.evaluation import TimeSlice
     from vaylix_resp._jobs.job import Script
     from vaylix_resp._scripts.messages import Arguments, Outcome, Write
     from vaylix_server.wire_protocols import Client
@@ -62,18 +62,20 @@ def note_changes(scripts: list[Script], outcome: Outcome) -> None:
         raise InvalidResultError
 
 
-async def check_hashes(outcome: Outcome, turn: Turn) -> None:
+async def check_hashes(outcome: Outcome, slice_: TimeSlice) -> None:
     """Raise InvalidResultError for a malformed hash, since readers trust those that are stored."""
     try:
         for write in outcome.writes:
             if write.kind and write.value is not None:
                 for _ in checked_pages(write.value):
-                    await turn.end_if_over()
+                    await slice_.end_if_over()
     except ValueError:
         raise InvalidResultError from None
 
 
-async def refusal_of(client: Client, script: Script, outcome: Outcome, turn: Turn) -> Error | None:
+async def refusal_of(
+    client: Client, script: Script, outcome: Outcome, slice_: TimeSlice
+) -> Error | None:
     """Return why the user may not do what one script has done; may raise InvalidResultError."""
     if sum(map(len, outcome.commands)) > command_words_max(len(script.keys)):
         raise InvalidResultError
@@ -82,7 +84,7 @@ async def refusal_of(client: Client, script: Script, outcome: Outcome, turn: Tur
     for arguments in (*outcome.commands, *[_command_of(each, moved) for each in outcome.writes]):
         if (refusal := _refusal(client, declared, arguments)) is not None:
             return refusal
-        await turn.end_if_over()
+        await slice_.end_if_over()
     return None
 
 

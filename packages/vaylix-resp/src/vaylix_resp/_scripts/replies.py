@@ -9,14 +9,14 @@ from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._wire.values import Encoded, Error, Value
 
 if TYPE_CHECKING:
-    from vaylix_resp._jobs.evaluation import Turn
+    from vaylix_resp._jobs.evaluation import TimeSlice
     from vaylix_resp._scripts.messages import Token
 
 # How many further elements each unit of a token's number announces.
 _ELEMENTS: Final = {b"*": 1, b"~": 1, b"%": 2}
 
 
-async def reply_of(tokens: list[Token], turn: Turn) -> Value:
+async def reply_of(tokens: list[Token], slice_: TimeSlice) -> Value:
     """Return the reply; raises InvalidResultError unless the tokens are exactly one."""
     if len(tokens) == 1:
         kind, content = tokens[0]
@@ -31,11 +31,11 @@ async def reply_of(tokens: list[Token], turn: Turn) -> Value:
         resp2.append(old)
         resp3.append(new)
         missing += (_ELEMENTS[kind] * int(content) if kind in _ELEMENTS else 0) - 1
-        await turn.end_if_over()
+        await slice_.end_if_over()
     if missing:
         raise InvalidResultError
     data = b"".join(resp2)
-    await turn.end_if_over()
+    await slice_.end_if_over()
     return Encoded(data, data if resp2 == resp3 else b"".join(resp3))
 
 

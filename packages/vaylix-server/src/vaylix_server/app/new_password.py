@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from vaylix_server.commands.services import Services
 
 
-# Longer than the turn in which a leader logs one change of the password.
+# Longer than the interval in which a leader logs one change of the password.
 _WAIT_SECONDS: Final = 3.5
 _POLL_SECONDS: Final = 0.05
 

@@ -75,11 +75,11 @@ class Hold:
     IN_FLIGHT: Final = 1 << 1
     # All sessions together have submitted more than the write path accepts.
     BACKPRESSURE: Final = 1 << 2
-    # It has occupied the loop for `TURN_SECONDS`, and other sessions come first.
-    TURN: Final = 1 << 3
+    # It has occupied the loop for `SLICE_SECONDS`, and other sessions come first.
+    SLICE: Final = 1 << 3
     # A login, snapshot, backup, restore or read barrier is running, and later requests wait for it.
     BARRIER: Final = 1 << 4
-    # READ PREFIX waits for the index of the keys, or for its turn.
+    # READ PREFIX waits for the index of the keys, or for its admission.
     PREFIX: Final = 1 << 5
     # A WAIT or FOLLOW is open. Reading goes on until the next request, which ends it.
     WAIT: Final = 1 << 6

@@ -1,6 +1,6 @@
 """The `ListPrefix` that the codec of a plugin has submitted.
 
-It waits for the index, its turn and a read barrier. The page and the removals are then read in one
+It waits for the index, admission and a read barrier. The page and the removals are then read in one
 callback, so they are of one moment.
 """
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorReply
 from vaylix_server.commands.handlers.engine import refuse_changes
-from vaylix_server.connections.prefix_turns import PrefixTurns
+from vaylix_server.connections.prefix_gate import PrefixGate
 from vaylix_server.waits.listing import listing_of
 
 if TYPE_CHECKING:
@@ -39,11 +39,11 @@ class CodecListing:
         self._request = request
         self._command = command
         self._done = done
-        self._turns = PrefixTurns(caller)
+        self._gate = PrefixGate(caller)
 
     def start(self) -> None:
         """Begin, or go on waiting."""
-        if not self._turns.postpones(self._command.prefix, self.start):
+        if not self._gate.postpones(self._command.prefix, self.start):
             self._caller.routing.read_barrier(self._read, is_brief=False)
 
     def _read(self, confirmation: Confirmation) -> None:

@@ -481,7 +481,7 @@ class Snapshotter:
                 self._iteration_lock.check(state.meta.index)
                 writing = self._in_thread(partial(_add, writer, *chunk, is_new=chunk[0] != section))
                 section = chunk[0]
-                # Requests that came meanwhile have their turn before the next chunk.
+                # Requests that came meanwhile are served before the next chunk.
                 await asyncio.sleep(0)
             if writing is not None:
                 await writing

@@ -1,4 +1,4 @@
-"""Lets reads of large prefixes take turns, so that other requests are served between them.
+"""Queues the reads of large prefixes, so that other requests are served between them.
 
 A change wakes all watchers of a prefix together, and each then reads it. At milliseconds for each,
 a hundred of them in one turn of the loop would delay heartbeats and all other clients.

@@ -5,7 +5,7 @@ These are heuristics for speed. No answer of the pacer affects durability or the
 A small batch waits for further turns while each brings more of the recent writers, who would
 otherwise settle into two groups with a sync for each.
 
-A large batch may begin before its turn. Say that reading and answering everybody takes the loop C,
+A large batch may begin mid-turn. Say that reading and answering everybody takes the loop C,
 and a sync takes S. One batch of all costs S + C; two that alternate, one syncing while the loop
 serves the other, cost max(2 S, C), which is less when S < C. Reading is about half of C, so a batch
 begins once the loop has been gathering it for S / 2, which never happens on a disk for which that
@@ -44,7 +44,7 @@ class Pacer:
         self._last_run_count = self._recent_run_count = 0
         # How often the next batch has waited a turn, and how many runs it had then.
         self._poll_count = self._polled_run_count = 0
-        # The session that was answered without a batch since one was last begun in its turn.
+        # The session that was answered without a batch since one was last begun as scheduled.
         self._reader: RunOwner | None = None
         self._are_several_readers = False
         # The session that had the last batch, or the last confirmation of reads, to itself.
@@ -77,7 +77,7 @@ class Pacer:
         return False
 
     def begins_early(self, gathered_seconds: float) -> bool:
-        """Return whether a batch of `OVERLAP_COMMANDS` or more should begin before its turn."""
+        """Return whether a batch of `OVERLAP_COMMANDS` or more should begin mid-turn."""
         if self._gate is None:
             return False
         sync_seconds = self._gate.average_seconds

@@ -122,7 +122,7 @@ class WritePath(DirectPath):
         self._applier = Applier(machine, ack_mode, persister)
         self.commit_suffices = self._applier.commit_suffices
         self._on_failure = on_failure
-        self._turn_scheduled = False
+        self._dispatch_scheduled = False
         self._asked_at = -1.0
         # Oldest first; each is applied once all before it are.
         self._in_flight: deque[PendingBatch] = deque()
@@ -204,7 +204,7 @@ class WritePath(DirectPath):
         gatherer.add(run)
         self._submitted_count += 1
         self.is_full = self.is_full or self._has_too_much()
-        if not self._turn_scheduled:
+        if not self._dispatch_scheduled:
             self._schedule_gathered()
         elif gatherer.command_count >= OVERLAP_COMMANDS and self._begins_early(
             time.perf_counter() - gatherer.since
@@ -214,13 +214,13 @@ class WritePath(DirectPath):
 
     def submit_single(self, run: Run) -> None:
         """Begin the run of the only client now: nothing would join it in this turn."""
-        has_others = self._turn_scheduled or bool(self._gatherer.runs) or bool(self._in_flight)
+        has_others = self._dispatch_scheduled or bool(self._gatherer.runs) or bool(self._in_flight)
         if run.owner is not self.pacer.only_owner or has_others or self.reservations.is_active:
             self.submit(run)
             return
         self._gatherer.add(run)
         self._submitted_count += 1
-        self._turn()
+        self._dispatch()
 
     def submit_admitted(self, run: Run) -> None:
         """Accept a run that was admitted under its `access_revision`, which may be outdated."""
@@ -233,7 +233,7 @@ class WritePath(DirectPath):
         self._gatherer.add_admitted(run)
         self._submitted_count += 1
         self.is_full = self.is_full or self._has_too_much()
-        if not self._turn_scheduled:
+        if not self._dispatch_scheduled:
             self._schedule_gathered()
 
     def unanswered_runs(self) -> list[Run]:
@@ -389,21 +389,21 @@ class WritePath(DirectPath):
         """Begin what waits."""
         self._after_batch()
 
-    def _schedule_turn(self) -> None:
-        if not self._turn_scheduled and not self._persister.is_busy:
-            self._turn_scheduled = True
-            self._loop.call_soon(self._turn)
+    def _schedule_dispatch(self) -> None:
+        if not self._dispatch_scheduled and not self._persister.is_busy:
+            self._dispatch_scheduled = True
+            self._loop.call_soon(self._dispatch)
 
     def _schedule_gathered(self) -> None:
         """Ask a cluster whether it is busy once in a turn of the loop, not for each run."""
         if self._is_standalone:
-            self._schedule_turn()
+            self._schedule_dispatch()
         elif (now := self._loop.time()) != self._asked_at:
             self._asked_at = now
-            self._schedule_turn()
+            self._schedule_dispatch()
 
-    def _turn(self) -> None:
-        self._turn_scheduled, self._asked_at = False, -1.0
+    def _dispatch(self) -> None:
+        self._dispatch_scheduled, self._asked_at = False, -1.0
         persister = self._persister
         if persister.is_busy or not self._gatherer.runs:
             return
@@ -421,12 +421,12 @@ class WritePath(DirectPath):
             return
         gatherer = self._gatherer
         if gatherer.has_origins and not gatherer.knows_closed_origins(persister.position()):
-            # The commit of this leader's first entry schedules the next turn.
+            # The commit of this leader's first entry schedules the next dispatch.
             return
         if not self.pacer.polls_again(len(self._gatherer.runs), self._gatherer.command_count):
             self._begin(may_hold_loop=True, may_call_back=True)
         if self._gatherer.runs:
-            self._schedule_turn()
+            self._schedule_dispatch()
 
     def _with_replies(
         self, runs: list[Run], refusal: ErrorReply
@@ -437,7 +437,7 @@ class WritePath(DirectPath):
         return [(reply, list(group)) for reply, group in groups]
 
     def _begins_early(self, gathered_seconds: float) -> bool:
-        """Return whether a batch should and can begin before its turn; mere reads make no batch."""
+        """Return whether a batch should and can begin mid-turn; mere reads make no batch."""
         return (
             self.pacer.begins_early(gathered_seconds)
             and self.failure is None
@@ -627,7 +627,7 @@ class WritePath(DirectPath):
 
     def _after_batch(self) -> None:
         if self._gatherer.runs:
-            self._schedule_turn()
+            self._schedule_dispatch()
         elif self._drain_waiters and not self._has_work():
             waiters, self._drain_waiters = self._drain_waiters, []
             for waiter in waiters:

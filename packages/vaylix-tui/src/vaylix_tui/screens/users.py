@@ -24,7 +24,7 @@ class UsersScreen(TableScreen):
     title_text = "Users"
     acts: ClassVar = (
         Action("enter", "Grants", "Show the grants of the user or role", "open", "user_admin"),
-        Action("tab", "Roles", "Switch between users and roles", "turn"),
+        Action("tab", "Roles", "Switch between users and roles", "switch_list"),
         Action("n", "New", "Create a user or role", "new", "user_admin", changes=True),
         Action(
             "a",
@@ -80,7 +80,7 @@ class UsersScreen(TableScreen):
         missing = combine(vtp.ShowLocks(), replies).warning
         self.caption(title, "\n".join(filter(None, (listed, missing))))
 
-    def do_turn(self) -> None:
+    def do_switch_list(self) -> None:
         """Switch between users and roles."""
         self._shows_roles = not self._shows_roles
         self.rows.fill(())
@@ -112,7 +112,7 @@ class UsersScreen(TableScreen):
         if not self._shows_roles:
             return acts
         return tuple(
-            replace(act, label="Users") if act.method == "turn" else act
+            replace(act, label="Users") if act.method == "switch_list" else act
             for act in acts
             if act.method not in {"password", "unlock"}
         )

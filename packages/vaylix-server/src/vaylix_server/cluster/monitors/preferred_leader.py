@@ -1,8 +1,8 @@
 """Gives the lead to a voter with a higher `--leader-priority`. Elections ignore priorities.
 
 Only a leader acts, and only upwards, so priorities alone cause no cycle. A preferred node that
-fails whenever it leads would. So each of its recent turns, and each failed attempt, lengthens its
-next wait. Every node counts the turns: any may lead next, and one that crashes forgets its own.
+fails whenever it leads would. So each of its recent tenures, and each failed attempt, lengthens its
+next wait. Every node counts the tenures: any may lead next, and one that crashes forgets its own.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.events import Events
 
 
-# For how long a voter must have been healthy under this leader, by the number of its turns.
+# For how long a voter must have been healthy under this leader, by the number of its tenures.
 _WAITS_MS: Final = (10_000, 10_000, 40_000, 160_000, 600_000)
-_TURN_COUNTS_SECONDS: Final = 3600
-_TURNS_MAX: Final = 64
+_TENURE_COUNTS_SECONDS: Final = 3600
+_TENURES_MAX: Final = 64
 # A moment of lag takes back so many times its length, so a voter must keep up most of the time.
 _LAG_WEIGHT: Final = 4
 # A better voter that is due so soon is awaited, which saves an election.
@@ -40,7 +40,7 @@ class PreferredLeader:
         # By voter that would be a better leader: for how much longer it must keep up.
         self._due_in_ms: dict[str, float] = {}
         # When which node began to lead or was asked to, oldest first.
-        self._turns: deque[tuple[float, str]] = deque(maxlen=_TURNS_MAX)
+        self._tenures: deque[tuple[float, str]] = deque(maxlen=_TENURES_MAX)
         # Whether this node leads by PROMOTE FOLLOWER, and no priority has changed since.
         self.is_promoted = False
 
@@ -54,7 +54,7 @@ class PreferredLeader:
             if self._priorities.setdefault(name, report.priority) != report.priority:
                 self._priorities[name], self.is_promoted = report.priority, False
         if status.transferee is None and status.leader_id is not None:
-            self._note_turn(status.leader_id)
+            self._note_tenure(status.leader_id)
         is_free = status.transferee is None and len({*self._priorities.values()}) > 1
         before, self._due_in_ms = self._due_in_ms, {}
         for peer in driver.rank_successors(Cause.PRIORITY) if is_free else ():
@@ -67,14 +67,14 @@ class PreferredLeader:
         if best is None or self._due_in_ms[best] or is_busy or self.is_promoted:
             return
         if transfer_to_best(driver, Cause.PRIORITY, lambda name: name == best):
-            self._note_turn(best)
+            self._note_tenure(best)
             self._events.inform(f"transferring leadership to {best}: it has a higher priority")
 
-    def _note_turn(self, name: str) -> None:
-        if not self._turns or self._turns[-1][1] != name:
-            self._turns.append((self._driver.status.now(), name))
+    def _note_tenure(self, name: str) -> None:
+        if not self._tenures or self._tenures[-1][1] != name:
+            self._tenures.append((self._driver.status.now(), name))
 
     def _wait_ms(self, name: str) -> int:
-        oldest = self._driver.status.now() - _TURN_COUNTS_SECONDS
-        count = sum(at > oldest and each == name for at, each in self._turns)
+        oldest = self._driver.status.now() - _TENURE_COUNTS_SECONDS
+        count = sum(at > oldest and each == name for at, each in self._tenures)
         return _WAITS_MS[min(count, len(_WAITS_MS) - 1)]

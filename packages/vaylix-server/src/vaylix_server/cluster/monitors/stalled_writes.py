@@ -3,7 +3,7 @@
 There are two signs of that:
 
 - On the leader, entries wait, and none is acknowledged for the ack timeout plus the maximum
-  election timeout. The checks that know a cause have had their turn by then.
+  election timeout. The checks that know a cause have run by then.
 - On any ready node, a write times out that began after an earlier one had timed out. So a single
   incident does not count, however many writes it has hit.
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 _PROBLEM: Final = "writes_stalled"
 # In ack timeouts without a timeout: the report ends, and later the series. A series must outlast
-# the turn of another leader, since each large write may cost a handover.
+# the tenure of another leader, since each large write may cost a handover.
 _REPORT_PAUSE: Final = 2
 _SERIES_PAUSE: Final = 4
 

@@ -51,11 +51,11 @@ class Roster:
         self,
         store: RosterStore,
         path: EnginePath,
-        turn: Callable[[], AbstractAsyncContextManager[object]],
+        lock: Callable[[], AbstractAsyncContextManager[object]],
     ) -> None:
         self._store = store
         self._path = path
-        self._turn = turn
+        self._lock = lock
         # The name, the report and the age in ms of each server, as of `_read_at`.
         self._servers: list[tuple[str, ServerReport, int]] = []
         self._read_at = 0.0
@@ -65,12 +65,12 @@ class Roster:
         """Refresh this server's row and the list until cancelled; then remove the row."""
         try:
             while True:
-                async with self._turn():
+                async with self._lock():
                     content = msgspec.json.encode(describe())
                     # A read-only database still has the list.
                     with suppress(Exception):
                         await self._path.in_time(self._store.report_server(name, content))
-                async with self._turn():
+                async with self._lock():
                     await self._read()
                 await asyncio.sleep(REPORT_SECONDS)
         finally:

@@ -53,12 +53,12 @@ class EngineKeyspace:
     async def count(self, authorize: Authorize) -> int:
         """Return the number of live keys."""
 
-        async def count_in_turn() -> int:
+        async def count_alone() -> int:
             async with self._counting:
                 return await self.store.count()
 
         await self._path.wait_applied()
-        count = await _in_time(self._path, count_in_turn())
+        count = await _in_time(self._path, count_alone())
         await self._check(authorize)
         return count
 
@@ -94,7 +94,7 @@ class EngineKeyspace:
 
         await self._path.wait_applied()
         try:
-            async with self._turn_to_replace(), aclosing(checked_pages()) as checked:
+            async with self._replacement_lock(), aclosing(checked_pages()) as checked:
                 await self.store.replace_all(checked, floor)
         except EngineUnavailableError as error:
             raise ReplyError(self._path.unavailable(error)) from error
@@ -102,7 +102,7 @@ class EngineKeyspace:
             raise ReplyError(self._path.outcome_unknown(error)) from error
 
     @asynccontextmanager
-    async def _turn_to_replace(self) -> AsyncIterator[None]:
+    async def _replacement_lock(self) -> AsyncIterator[None]:
         """Wait as long as any write. A CLEAR must not run long after its client has given up."""
         try:
             async with timeouts.timeout(self._path.timeout_seconds):

@@ -241,7 +241,7 @@ def read_batches(
     """Yield the batches of pieces, which are given with their sizes."""
 
     def prefetch(piece: FileName, size: int) -> list[bytes] | None:
-        # Pieces stay compressed until their turn, so the listed size bounds their memory.
+        # Pieces stay compressed until they are next, so the listed size bounds their memory.
         return list(files.download(piece)) if size <= AHEAD_BYTES else None
 
     for piece, size, content in concurrently(prefetch, pieces):

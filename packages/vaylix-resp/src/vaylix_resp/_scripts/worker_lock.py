@@ -10,8 +10,8 @@ import asyncio
 from time import monotonic
 
 
-class WorkerTurns:
-    """A lock whose task keeps it if it comes back without having waited, until its turn is over."""
+class WorkerLock:
+    """A task keeps this lock if it comes back without having waited, until its time slice ends."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -20,7 +20,7 @@ class WorkerTurns:
         self._release: asyncio.Handle | None = None
 
     async def acquire(self, seconds: float) -> None:
-        """Go on with the turn of this task, or wait for a new one of this length."""
+        """Go on with the time slice of this task, or wait for a new one of this length."""
         task = asyncio.current_task()
         if self._release is not None and task is self._task and monotonic() < self._ends_at:
             self._release.cancel()
@@ -30,7 +30,7 @@ class WorkerTurns:
         self._task, self._ends_at = task, monotonic() + seconds
 
     def release_soon(self) -> None:
-        """End the turn as soon as this task waits for anything."""
+        """End the time slice as soon as this task waits for anything."""
         self._release = asyncio.get_running_loop().call_soon(self._end)
 
     def _end(self) -> None:

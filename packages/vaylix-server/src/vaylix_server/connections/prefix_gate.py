@@ -1,4 +1,4 @@
-"""When a READ PREFIX of one connection may run: it needs the index of the keys, and its turn."""
+"""When a READ PREFIX of one connection may run: it needs the index of the keys, and admission."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
 
 
-class PrefixTurns:
-    """Remembers that the request which was postponed has its turn."""
+class PrefixGate:
+    """Remembers that the request which was postponed is admitted."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
-        self._has_turn = False
+        self._is_admitted = False
 
     def postpones(self, prefix: bytes, resume: Callable[[], None]) -> bool:
         """Return whether the request must wait; `resume` is then called later, to ask again."""
@@ -28,11 +28,11 @@ class PrefixTurns:
         if not services.index.is_ready_for(prefix):
             services.index.when_ready(resume)
             return True
-        if self._has_turn:
-            self._has_turn = False
+        if self._is_admitted:
+            self._is_admitted = False
             return False
-        return not services.prefix_reads.admit(prefix, partial(self._on_turn, resume))
+        return not services.prefix_reads.admit(prefix, partial(self._on_admitted, resume))
 
-    def _on_turn(self, resume: Callable[[], None]) -> None:
-        self._has_turn = True
+    def _on_admitted(self, resume: Callable[[], None]) -> None:
+        self._is_admitted = True
         resume()
