@@ -70,7 +70,7 @@ class _Writer:
         self.began = unix_time()
         # When the last write that has succeeded was sent, and when it was acknowledged.
         self.sent_at = self.acknowledged_at = 0
-        self.longest_gap = 0
+        self.longest_pause = 0
 
     @property
     def calm_since(self):
@@ -97,7 +97,7 @@ class _Writer:
         sent_at = unix_time()
         with suppress(RefusedError):
             await node.ask(f"set progress {self._value}")
-            self.longest_gap = max(self.longest_gap, self.failing_seconds)
+            self.longest_pause = max(self.longest_pause, self.failing_seconds)
             self.sent_at, self.acknowledged_at = max(self.sent_at, sent_at), unix_time()
 
 
@@ -123,7 +123,7 @@ async def writes_work_or_are_reported(site, seconds=0, *, size_bytes=1):
                 is_done = not silent
         if is_done and unix_time() >= writer.began + seconds:
             break
-    outcome = f"paused for {writer.longest_gap:.1f} s" if writer.works else "fail, as reported"
+    outcome = f"paused for {writer.longest_pause:.1f} s" if writer.works else "fail, as reported"
     journal.note("progress", f"writes {outcome}")
 
 
@@ -181,7 +181,7 @@ async def tolerance_is_true(site, node):
             healths = await writer.poll()
             rule = "any node may fail if show cluster says so"
             require(writer.failing_seconds < limits.resume, rule, node, _summary(healths))
-        journal.note("progress", f"without {node}, writes paused for {writer.longest_gap:.1f} s")
+        journal.note("progress", f"without {node}, writes paused for {writer.longest_pause:.1f} s")
     await site.start(node)
 
 

@@ -82,7 +82,7 @@ class Connection:
     def fail(self, run, reply) -> None:
         if run.logged_count:
             for waiting, _ in self._waiting:
-                waiting.is_behind_gap = True
+                waiting.is_pipeline_aborted = True
         self.settle(run, [reply if is_write(each) else OUT_OF_ORDER for each in run.commands])
 
     def flush(self) -> None:
@@ -229,12 +229,12 @@ class Serving:
         return answer
 
     def check(self) -> None:
-        """Check that what a connection has pipelined has happened in order, and without a gap."""
+        """Check that what a connection has pipelined has happened in order, and skips nothing."""
         positions = self._world.positions
         for burst in self._bursts:
             written = [positions.get(each.written) for each in burst if each.written is not None]
             for first, second in pairwise(written):
-                assert second is None or first is not None, "a write was applied behind a gap"
+                assert second is None or first is not None, "a write was applied after an abort"
                 assert second is None or first < second, "writes were reordered"
             for at, read in enumerate(burst):
                 if read.written is None and read.end is not None:

@@ -607,19 +607,19 @@ def noted_pauses(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("gap_seconds", "wait", "expected"),
+    ("idle_seconds", "wait", "expected"),
     [(0, None, [0.05] * 2), (0.06, None, []), (0, 0, [])],
-    ids=["without a gap", "with gaps", "without a wait"],
+    ids=["never idle", "idle at times", "without a wait"],
 )
 async def test_a_loop_leaves_its_lock_free_once_a_second_and_sends_no_other_request(
-    kind, monkeypatch, clock, gap_seconds, wait, expected
+    kind, monkeypatch, clock, idle_seconds, wait, expected
 ):
     pauses = noted_pauses(monkeypatch)
     async with running(kind) as (server, driver):
         for _ in range(7):
             async with driver.lock(wait=wait):
                 clock.seconds += 0.4
-            clock.seconds += gap_seconds
+            clock.seconds += idle_seconds
         assert (server.count(Atomic), server.count(Wait), pauses) == (14, 0, expected)
 
 

@@ -49,7 +49,7 @@ def vaylix_target(given: dict[str, Any]) -> Target:
 
 
 def _of_url(url: ConnectionUrl, given: dict[str, Any]) -> Target:
-    """Read a URL as the client does: flags win, and the default login fills the gaps."""
+    """Read a URL as the client does: flags win, and the default login fills in the rest."""
     user = given["username"] or url.user
     password = url.password if given["password"] is None else given["password"]
     sends_login = logs_in(url, user, url.token_file or password)

@@ -147,7 +147,7 @@ def clients_report(replies: Sequence[NodeReply]) -> Report[ClientRow]:
     if any(rates.values()):
         busiest = max(rates, key=rates.__getitem__)
         summary += f"; {busiest[:40]} sends {rates[busiest]:.0f}/s"
-    return Report(summary, rows, _gaps(replies))
+    return Report(summary, rows, _omissions(replies))
 
 
 def slow_report(replies: Sequence[NodeReply]) -> Report[SlowRow]:
@@ -166,7 +166,7 @@ def slow_report(replies: Sequence[NodeReply]) -> Report[SlowRow]:
         for node, number, fields in _numbered(replies)
     ]
     rows.sort(key=lambda row: row.time_ms, reverse=True)
-    return Report(_counted(len(rows), "slow command", replies), rows, _gaps(replies))
+    return Report(_counted(len(rows), "slow command", replies), rows, _omissions(replies))
 
 
 def backups_report(replies: Sequence[NodeReply]) -> Report[BackupRow]:
@@ -181,7 +181,7 @@ def backups_report(replies: Sequence[NodeReply]) -> Report[BackupRow]:
         if (lag := _integer(health.get("backup_lag_seconds"))) is not None
     ]
     remarks = {node: _backup_remark(health) for node, health in healths.items() if rows}
-    notes = _gaps(replies) + _grouped(remarks)
+    notes = _omissions(replies) + _grouped(remarks)
     if any("data_engine" in health for health in healths.values()):
         has_dumps = any(_offers(health, "dump_download") for health in healths.values())
         means = "BACKUP or its tools" if has_dumps else "its tools"
@@ -231,7 +231,7 @@ def _offers(health: Mapping[str, str], extension: str) -> bool:
     return extension in health.get("extensions", "").split(",")
 
 
-def _gaps(replies: Sequence[NodeReply]) -> list[str]:
+def _omissions(replies: Sequence[NodeReply]) -> list[str]:
     """Say which nodes are missing from a report, and why."""
     notes = _grouped({node: f"not listed: {failure}" for node, _, _, failure in replies if failure})
     if len(replies) == 1 and "data_engine" in replies[0].health:

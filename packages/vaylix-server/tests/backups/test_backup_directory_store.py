@@ -79,7 +79,7 @@ def test_only_old_unfinished_uploads_are_removed(tmp_path: Path) -> None:
     assert set(staging.iterdir()) == {recent, foreign}
 
 
-def test_a_listing_has_no_gap_among_files_that_are_added_meanwhile(tmp_path, monkeypatch) -> None:
+def test_a_listing_skips_none_of_the_files_that_are_added_meanwhile(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("vaylix_server.builtin.backup_directory._LISTED_FILES", 2)
     # Long names, so that the C library needs several calls to read the folder.
     paths = [tmp_path / f"{number:0200}" for number in range(600)]

@@ -112,7 +112,7 @@ async def test_a_bad_upload_changes_nothing(tmp_path):
             assert (await client.ask(vtp.Restore(await upload(client, bad)))).code == code
         reference = await upload(client, dump)
         assert (await (await server.login()).ask(vtp.Restore(reference))).code == "SRV-029"
-        assert (await client.ask(DumpUpload(5, b"gap"))).code == "SRV-029"
+        assert (await client.ask(DumpUpload(5, b"far"))).code == "SRV-029"
         assert "another SHA-256" in (await client.ask(vtp.Restore("sha256:0"))).message
         assert await client.ask_all([vtp.DbSize(), vtp.Save()]) == [CountReply(0), Ok()]
 

@@ -128,7 +128,7 @@ def test_results_wait_for_the_ack_mode_of_the_leader() -> None:
 
 
 @pytest.mark.parametrize("is_followed", [False, True])
-def test_a_lost_batch_leaves_no_gap_and_has_no_effect_if_it_arrives_after_all(is_followed) -> None:
+def test_a_lost_batch_skips_no_write_and_has_no_effect_if_it_arrives_after_all(is_followed) -> None:
     async def scenario(_world, serving, leader, follower, _third):
         connection = Connection(follower)
         serving.drops, lost = first_of(has_runs)
@@ -193,9 +193,9 @@ def test_after_a_crash_of_the_leader_all_requests_go_to_the_next_in_order() -> N
     served(scenario, ack_timeout_seconds=60)
 
 
-def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet() -> None:
+def test_a_write_is_not_sent_after_an_abort_that_its_session_does_not_know_yet() -> None:
     async def scenario(world, serving, leader, follower, _third):
-        # If a commit does not suffice for the ack mode, a lost reply leaves a gap.
+        # If a commit does not suffice for the ack mode, a lost reply aborts the pipeline.
         follower.forwarding.forwarder._sender._commit_suffices = False
         # The first write cannot be answered, and so neither can the second.
         world.drops = lambda name, message: name == follower.name and isinstance(message, Append)

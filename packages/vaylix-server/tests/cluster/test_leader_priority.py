@@ -118,8 +118,8 @@ def test_a_transfer_that_fails_is_repeated_ever_more_rarely():
             world.drops = drops
             await asyncio.sleep(200)
             # Each attempt lasts for an election timeout.
-            gaps = [round(later - earlier) for earlier, later in pairwise(times)]
-            assert [gap for gap in gaps if gap] == [13, 43]
+            waits = [round(later - earlier) for earlier, later in pairwise(times)]
+            assert [wait for wait in waits if wait] == [13, 43]
             assert leader_of(world) is leader
 
     simulate(scenario)

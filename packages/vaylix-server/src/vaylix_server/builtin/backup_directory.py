@@ -133,7 +133,7 @@ class DirectoryStore:
 
 
 def _scan(folder: Path) -> Iterator[os.DirEntry[str]]:
-    """Yield the entries of a folder, without a gap among files that are added in name order.
+    """Yield the entries of a folder, skipping none of the files that are added in name order.
 
     A scan may skip a file that is added meanwhile, and show a later one. So the first scan only
     finds the last name. All files before it exist when the second scan begins.

@@ -16,7 +16,7 @@ class Port:
     Its connections differ from those of VTP2 in these ways:
 
     - They are always served, since their clients know nothing of leaders.
-    - Writes behind a gap are not refused.
+    - A pipeline abort refuses no new writes.
     - An evicted client gets the reason.
     - An oversized request is refused, and its connection stays open.
     - The reply to a read may exceed a frame.

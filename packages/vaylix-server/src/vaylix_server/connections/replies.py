@@ -174,13 +174,13 @@ class ReplyQueue:
             else:
                 self._put_out(cursor.send_reply(run.first + position, reply))
 
-    def note_gap(self) -> None:
+    def abort_pipeline(self) -> None:
         """Mark the runs that wait: the first of them has failed."""
         for waiting in reversed(self.waiting):
             if not isinstance(waiting, bytes):
-                if waiting.is_behind_gap:
+                if waiting.is_pipeline_aborted:
                     return
-                waiting.is_behind_gap = True
+                waiting.is_pipeline_aborted = True
 
     def outcomes_of_failure(self, run: Run, reply: ErrorReply, now_ms: int) -> list[Outcome]:
         """Return the same error for every write of a run, and the results of the reads in between.

@@ -231,7 +231,7 @@ class Gatherer:
         assert self.knows_closed_origins(position)
         if not origin.closes and cache.closed.is_open(origin.name, origin.open_index):
             return None
-        # Also after a refusal: the next run may name a later index, and must not leave a gap.
+        # Also after a refusal: the next run may name a later index, and must not skip this one.
         cache.closed.add(origin.name, position.index)
         if not origin.closes:
             return ORIGIN_CLOSED

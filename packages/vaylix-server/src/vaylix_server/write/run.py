@@ -69,7 +69,7 @@ class Run:
         "deadline",
         "encoded_results",
         "first",
-        "is_behind_gap",
+        "is_pipeline_aborted",
         "is_served",
         "logged",
         "origin",
@@ -122,7 +122,7 @@ class Run:
         self.access_revision = 0
         self.is_served = False
         # An earlier write of its connection has failed, so it must not go to another leader.
-        self.is_behind_gap = False
+        self.is_pipeline_aborted = False
         # Not 0 for the repeated attempts of one ATOMIC; see `reservations`.
         self.reservation_id = 0
         # The monotonic time by which its port has to answer it.

@@ -112,16 +112,16 @@ class Journal:
                     self.note(wall, Grade.BAD, f"{self._leader} is no longer leader")
             return
         if self._leader is not None and name != self._leader:
-            gap = self.leaderless_seconds(now)
+            seconds = self.leaderless_seconds(now)
             self._handover_at = now
             term = "" if cluster.leader is None else f" in term {cluster.leader.term}"
             text = f"{name} replaced {self._leader} as leader{term}"
-            if gap:
-                text += f"; {duration(gap)} without a leader"
+            if seconds:
+                text += f"; {duration(seconds)} without a leader"
             self.note(wall, Grade.WARNING, text)
         elif self._leaderless_since is not None:
-            gap_text = duration(self.leaderless_seconds(now))
-            self.note(wall, Grade.WARNING, f"{name} is leader again, after {gap_text} without one")
+            period = duration(self.leaderless_seconds(now))
+            self.note(wall, Grade.WARNING, f"{name} is leader again, after {period} without one")
         self._leader, self._leaderless_since = name, None
 
     def _observe_node(
@@ -135,8 +135,8 @@ class Journal:
                 self.note(wall, Grade.BAD, f"{node.name} does not answer: {why}")
             return
         if seen.unreachable_since is not None:
-            gap = duration(int(now - seen.unreachable_since))
-            self.note(wall, Grade.GOOD, f"{node.name} answers again, after {gap}")
+            period = duration(int(now - seen.unreachable_since))
+            self.note(wall, Grade.GOOD, f"{node.name} answers again, after {period}")
             seen.unreachable_since = None
         self._observe_maintenance(seen, cluster, node, wall)
         self._observe_problem(seen, node, wall)
@@ -187,7 +187,7 @@ class Journal:
             seen.behind_since = now if seen.behind_since is None else seen.behind_since
             seen.lag_max = max(seen.lag_max, cluster.lag(node) or 0)
         elif seen.behind_since is not None and cluster.leader is not None:
-            gap, most = duration(int(now - seen.behind_since)), number(seen.lag_max)
+            period, most = duration(int(now - seen.behind_since)), number(seen.lag_max)
             if seen.lag_max >= BEHIND_ENTRIES:
-                self.note(wall, Grade.NOTE, f"{node.name} lagged by {most} entries for {gap}")
+                self.note(wall, Grade.NOTE, f"{node.name} lagged by {most} entries for {period}")
             seen.behind_since, seen.lag_max = None, 0

@@ -55,7 +55,7 @@ class Traffic:
         self._samples: deque[_Sample] = deque(maxlen=_SAMPLES_MAX)
 
     def clear(self) -> None:
-        """Forget the samples, after a gap in the polls."""
+        """Forget the samples, after a pause in the polls."""
         self._samples.clear()
 
     def add(self, at: float, fields: Mapping[str, str], own_requests: int, pace: float) -> None:

@@ -171,16 +171,16 @@ class ConsoleScreen(Screen[None]):
         text.truncate(available, overflow="ellipsis", pad=True)
         return text.append(" " * bool(now)).append(now, "" if paused_at is None else "bold reverse")
 
-    def _tabs(self, gap: str, joint: str | None) -> Text:
+    def _tabs(self, spacing: str, joint: str | None) -> Text:
         """Return the tab bar. `joint` stands between digit and title; `None` omits the titles."""
         parts = []
         for digit, screen in self.console.tabs.items():
             if screen.title_text == self.title_text:
-                label, margin = f"{digit}{joint or ' '}{screen.title_text}", gap[1:]
+                label, margin = f"{digit}{joint or ' '}{screen.title_text}", spacing[1:]
                 parts.append(line((f"{margin}{label}{margin}", "bold reverse")))
             else:
                 parts.append(line((digit, DIM), f"{joint}{screen.title_text}" if joint else ""))
-        return line(gap).join(parts)
+        return line(spacing).join(parts)
 
     def _foot(self, width: int) -> Text:
         """Return as many key hints as fit; the one for the help is always included."""

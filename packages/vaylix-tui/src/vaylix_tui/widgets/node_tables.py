@@ -10,7 +10,7 @@ from rich.cells import cell_len
 from vaylix_tui.facts.node import BACKUP_BEHIND_SECONDS, as_number
 from vaylix_tui.facts.text import Grade, duration, entries, milliseconds, number, rate, size
 from vaylix_tui.widgets.lines import DIM, GRADES
-from vaylix_tui.widgets.rows import GAP, Column, Row
+from vaylix_tui.widgets.rows import SPACING, Column, Row
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -206,7 +206,7 @@ def _fitted(
         for index, spec in enumerate(specs)
         if _is_shown(spec, cluster)
     }
-    while widths and 1 + sum(widths.values()) + GAP * (len(widths) - 1) > width:
+    while widths and 1 + sum(widths.values()) + SPACING * (len(widths) - 1) > width:
         long = [i for i in widths if specs[i].may_shrink and widths[i] > _SHRUNK_WIDTH_MIN]
         # Shortening is of no use on a terminal that cannot hold the numbers anyway.
         if specs[max(widths)].is_optional or not long or (width < 80 and len(widths) > 3):

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from textual import events
 
 
-GAP: Final = 2
+SPACING: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,10 +223,10 @@ class Rows(Lines):
             if widths and wanted > left:
                 break
             widths.append(min(wanted, left))
-            left -= wanted + GAP
+            left -= wanted + SPACING
         for index, column in enumerate(self.columns[: len(widths)]):
             if column.width is None:
-                widths[index] += max(0, left + GAP - 1)
+                widths[index] += max(0, left + SPACING - 1)
         return widths
 
     def _format(
@@ -236,7 +236,7 @@ class Rows(Lines):
         for cell, column, width in zip(cells, self.columns, widths, strict=False):
             if not width:
                 continue
-            text.append(" " * (GAP if text else 1))
+            text.append(" " * (SPACING if text else 1))
             part = line(cell)
             if style == SELECTED:
                 # Colours of a line in reverse would be backgrounds.
