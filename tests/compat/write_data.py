@@ -25,6 +25,7 @@ from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 
+import msgspec
 import redis
 
 import vaylix_protocol as vtp
@@ -630,7 +631,9 @@ def wait_for_first_upload_time(store: Path, key: Path) -> None:
     files = BackupFiles(DirectoryStore(store), read_key(key))
     while True:
         (database,) = read_databases(files).values()
-        if any(head.origin.begun_ms for head in database.heads.values()):
+        # By the stored keys, which all releases share.
+        heads = msgspec.to_builtins(database.heads).values()
+        if any(head["origin"].get("begun_ms") for head in heads):
             return
         time.sleep(0.2)
 

@@ -90,7 +90,7 @@ def variable(name):
 
 
 def shown(*words, **variables):
-    """Return the settings of the table as they were read; of a password, only its origin."""
+    """Return the settings of the table as they were read; of a password, only its source."""
     ended = vaylix(*words, "config", "show", **variables)
     assert (ended.code, ended.err) == (0, "")
     lines = map(LINE.fullmatch, ended.out.splitlines())

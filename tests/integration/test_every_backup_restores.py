@@ -72,7 +72,7 @@ class Moment:
     state: State
     copy: Directory
     # The directory that the server used then, once it is no longer in use.
-    origin: Directory | None = None
+    parent: Directory | None = None
     is_followed: bool = False
     is_archived: bool = False
 
@@ -141,7 +141,7 @@ class Operator:
         key = self.key_file.read_bytes()
         old = Directory(self.data.rename(self.new_path("old")), key, self.state)
         for moment in self.open_moments():
-            moment.origin = old
+            moment.parent = old
         self.last_directory = old
 
     async def succeeds(self, command: vtp.Command) -> bool:
@@ -173,7 +173,7 @@ class Operator:
         return self.root / f"{name}{next(self.numbers)}"
 
     def open_moments(self) -> list[Moment]:
-        return [moment for moment in self.moments if moment.origin is None]
+        return [moment for moment in self.moments if moment.parent is None]
 
     # Actions; False if the server has refused
 
@@ -287,9 +287,9 @@ class Operator:
 
     async def check_moments(self) -> None:
         for moment in self.moments:
-            sources = [moment.origin]
+            sources = [moment.parent]
             if moment.is_archived:
-                sources = [moment.copy, self.chance.choice([moment.origin, self.last_directory])]
+                sources = [moment.copy, self.chance.choice([moment.parent, self.last_directory])]
             for source in sources:
                 home = self.recover(source, moment.time_ms)
                 assert await state_in(home) == moment.state, (source.path, moment.time_ms)

@@ -226,9 +226,9 @@ async def test_the_backend_is_changed_in_both_directions_and_the_backup_follows(
     await site.back_up()
     for old, new in (("wal", "sqlite"), ("sqlite", "wal")):
         site.target = site.path / new / "data"
-        origin = site.restore(new).out.split()[0].removeprefix("database=")
+        parent = site.restore(new).out.split()[0].removeprefix("database=")
         await site.back_up(vtp.Set(old.encode(), b"v"), name=new, backend=new)
-        assert f"restored from {origin}" in site.run("backup", "list", *site.flags).out
+        assert f"restored from {parent}" in site.run("backup", "list", *site.flags).out
     for key in (b"k", b"wal", b"sqlite"):
         assert await site.ask("wal", "wal", vtp.Get(key)) == VALUE
 

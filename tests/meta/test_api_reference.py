@@ -1,7 +1,7 @@
 """docs/api.toml lists the names that the manual shows or needs: no fewer, and no more.
 
 Signatures are read from the sources, since most of their types are imported only for the type
-checker. An origin is the module that defines a name, and the name there.
+checker. A location is the module that defines a name, and the name there.
 """
 
 import ast
@@ -86,7 +86,7 @@ def bound_in(module):
     return dict(reversed(list(statements(ast.parse(sources()[module].read_bytes())))))
 
 
-def origin(module, name):
+def location(module, name):
     """Return the module that defines a name, and the name there; None if that is not ours."""
     first, _, rest = name.partition(".")
     if module not in sources():
@@ -95,15 +95,15 @@ def origin(module, name):
     if isinstance(node, ast.Import | ast.ImportFrom):
         (real,) = (alias.name for alias in node.names if (alias.asname or alias.name) == first)
         if isinstance(node, ast.Import):
-            return origin(real, rest)
+            return location(real, rest)
         if (node.module, real) != (module, first):
-            return origin(node.module, f"{real}.{rest}".rstrip("."))
+            return location(node.module, f"{real}.{rest}".rstrip("."))
     elif node:
         return module, first
     if f"{module}.{first}" in sources():
-        return origin(f"{module}.{first}", rest)
+        return location(f"{module}.{first}", rest)
     star = bound_in(module).get("*")
-    return star and origin(star.module, name)
+    return star and location(star.module, name)
 
 
 def names_in(expression):
@@ -121,7 +121,7 @@ def parts_of(module, name):
         if not member.startswith("_") or member.endswith("__"):
             yield module, member, statement
     for base in node.bases:
-        if found := origin(module, names_in(base)[0]):
+        if found := location(module, names_in(base)[0]):
             yield from parts_of(*found)
 
 
@@ -139,16 +139,16 @@ def is_required(argument, function):
 
 
 def classes_in(module, expression, aliases=()):
-    """Yield the origins of the classes and aliases in a type, and of those behind the aliases."""
+    """Yield the locations of the classes and aliases in a type, and of those behind the aliases."""
     for name in names_in(expression):
-        if (found := origin(module, name)) and found not in aliases:
+        if (found := location(module, name)) and found not in aliases:
             yield found
             if isinstance(node := bound_in(found[0])[found[1]], ast.Assign | ast.AnnAssign):
                 yield from classes_in(found[0], node.value, (*aliases, found))
 
 
 def needed_by(module, name, is_shown=lambda _: True):
-    """Yield the origins of the types of a name, of its shown members and of their arguments."""
+    """Yield the locations of the types of a name, of its shown members and of their arguments."""
     for home, member, node in parts_of(module, name):
         if not is_shown(f"{name}(" if member == "__init__" else member):
             continue
@@ -165,7 +165,7 @@ def needed_by(module, name, is_shown=lambda _: True):
 
 @cache
 def listed():
-    return {origin(module, name) for module, names in LISTED.items() for name in names} - {None}
+    return {location(module, name) for module, names in LISTED.items() for name in names} - {None}
 
 
 @cache
@@ -287,8 +287,8 @@ def test_each_python_name_in_the_text_of_a_page_is_a_listed_name_or_a_member_of_
     for module, names in LISTED.items():
         if package_of(module) in SUBJECTS[page]:
             known |= set(module.split("."))
-            origins = filter(None, (origin(module, name) for name in names))
-            known |= {member for found in origins for member in members_of(*found)}
+            locations = filter(None, (location(module, name) for name in names))
+            known |= {member for found in locations for member in members_of(*found)}
     spans = [span for span in spans_of(page) if not span.startswith(("vaylix_", "python "))]
     quoted = set().union(*map(quoted_words, SUBJECTS[page]))
     shown = {name for span in spans if span not in quoted for name in python_names_in(span)}
@@ -316,7 +316,7 @@ def is_shown(module, name):
 
 
 def led_to_by(module, name):
-    """Yield the origins that the reference of a name has: types, bases, and names in docstrings."""
+    """Yield the locations in the reference of a name: types, bases, and names in docstrings."""
     yield from needed_by(module, name)
     node = bound_in(module)[name]
     for base in getattr(node, "bases", ()):
@@ -329,11 +329,11 @@ def led_to_by(module, name):
 
 def test_each_listed_name_is_shown_or_is_in_the_reference_of_one_that_is():
     entries = [(module, name) for module, names in LISTED.items() for name in names]
-    waiting = [origin(*each) for each in entries if is_shown(*each)]
+    waiting = [location(*each) for each in entries if is_shown(*each)]
     reached = {None}
     while waiting:
         if (found := waiting.pop()) not in reached:
             reached.add(found)
             waiting += led_to_by(*found)
-    unused = [".".join(each) for each in entries if origin(*each) not in reached]
+    unused = [".".join(each) for each in entries if location(*each) not in reached]
     assert not unused, f"show in the manual, or remove from docs/api.toml: {unused}"

@@ -156,7 +156,7 @@ async def pitr_gives_a_checkpoint(site, node):
     await directory_has(site, target, checkpoint, "pitr restore")
 
 
-async def directory_has(site, directory, checkpoint, origin):
+async def directory_has(site, directory, checkpoint, source):
     """Look at a directory with a server that uploads nothing."""
     node = site.new_node("restored")
     node.directory = directory
@@ -168,11 +168,11 @@ async def directory_has(site, directory, checkpoint, origin):
     # A standalone server adds its default administrator if that was renamed.
     found.users.pop("vaylix", None)
     users = {name: roles for name, roles in checkpoint.contents.users.items() if name != "vaylix"}
-    same_contents(found, checkpoint.contents._replace(users=users), origin)
+    same_contents(found, checkpoint.contents._replace(users=users), source)
 
 
-def same_contents(found, expected, origin):
+def same_contents(found, expected, source):
     for part, own, right in zip(found._fields, found, expected, strict=True):
         wrong = sorted(key for key in own.keys() | right.keys() if own.get(key) != right.get(key))
         examples = [(key, str(own.get(key))[:40], str(right.get(key))[:40]) for key in wrong[:3]]
-        require(not wrong, f"{origin} gives the right {part}", len(wrong), "differ:", examples)
+        require(not wrong, f"{source} gives the right {part}", len(wrong), "differ:", examples)

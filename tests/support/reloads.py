@@ -27,4 +27,4 @@ class Configured:
         del earlier
         if isinstance(self.wanted, Exception):
             raise self.wanted
-        return Configuration(settings=self.wanted, origins={}, notes=())
+        return Configuration(settings=self.wanted, sources={}, notes=())

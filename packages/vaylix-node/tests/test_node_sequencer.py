@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import msgspec
 
 from vaylix_node._messages import CommandSequence, Missing, Submit
-from vaylix_node._sequencer import ORIGINS_MAX, Sequencer
+from vaylix_node._sequencer import PROPOSERS_MAX, Sequencer
 
 
 class Leader:
@@ -19,8 +19,8 @@ class Leader:
         )
         self.sequencer = Sequencer(self.driver, lambda _name, reply: self.replies.append(reply))
 
-    def submit(self, first, text, *, term=7, floor=0, origin=b"origin") -> None:
-        run = CommandSequence(origin, first, text.encode().split())
+    def submit(self, first, text, *, term=7, floor=0, proposer=b"proposer") -> None:
+        run = CommandSequence(proposer, first, text.encode().split())
         self.sequencer.receive("follower", Submit(term, floor, 0, run))
 
     @property
@@ -36,7 +36,7 @@ def test_each_number_is_logged_once_in_order_and_only_in_its_term() -> None:
     leader.submit(0, "a b")
     leader.submit(3, "d")
     leader.submit(4, "")
-    assert (leader.logged, leader.replies) == ("a b", [Missing(b"origin", 0, 2)])
+    assert (leader.logged, leader.replies) == ("a b", [Missing(b"proposer", 0, 2)])
     leader.submit(1, "b c d")
     assert leader.logged == "a b c d"
 
@@ -60,6 +60,6 @@ def test_runs_that_wait_for_the_driver_share_a_batch_of_bounded_size() -> None:
 
 def test_a_leader_remembers_a_bounded_number_of_starts_of_a_member() -> None:
     leader = Leader()
-    for number in (*range(ORIGINS_MAX + 1), 1, 0):
-        leader.submit(0, str(number), origin=b"%d" % number)
-    assert leader.logged.split()[ORIGINS_MAX + 1 :] == ["0"]
+    for number in (*range(PROPOSERS_MAX + 1), 1, 0):
+        leader.submit(0, str(number), proposer=b"%d" % number)
+    assert leader.logged.split()[PROPOSERS_MAX + 1 :] == ["0"]

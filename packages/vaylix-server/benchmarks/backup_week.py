@@ -11,7 +11,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from vaylix_server.backups.continuous.files import BackupFiles, Origin, PieceHead
+from vaylix_server.backups.continuous.files import BackupFiles, Genesis, PieceHead
 from vaylix_server.backups.continuous.names import BackupKey, FileName
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.state.keyspace_payload import encode_items, join_payload
@@ -80,7 +80,7 @@ def write_backup(root: Path, period_ms: int, pieces: int) -> None:
             file = FileName(database, chain, index, index, at_ms, at_ms - first_ms, is_base=False)
             if (index - 1) % (DAY_MS // period_ms) == 0:
                 write_base(root, file._replace(is_base=True), machine)
-            head = PieceHead(Origin(chain, 0, {}), time.time_ns() // 1_000_000, None)
+            head = PieceHead(Genesis(chain, 0, {}), time.time_ns() // 1_000_000, None)
             (root / KEY.path(file)).write_bytes(b"".join(files.seal_piece(file, head, [[batch]])))
 
 

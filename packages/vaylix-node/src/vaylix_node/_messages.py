@@ -20,9 +20,9 @@ BATCH_BYTES: Final = 1024 * 1024
 
 
 class CommandSequence(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Commands that are numbered from `first` on. `origin` is random for each start of a node."""
+    """Commands that are numbered from `first` on. `proposer` is random for each start of a node."""
 
-    origin: bytes
+    proposer: bytes
     first: int
     commands: list[bytes]
 
@@ -47,7 +47,7 @@ class Submit(Control, frozen=True, tag=64):
 class Missing(Control, frozen=True, tag=65):
     """The reply to a probe: the leader lacks the commands from `first` on."""
 
-    origin: bytes
+    proposer: bytes
     attempt: int
     first: int
 

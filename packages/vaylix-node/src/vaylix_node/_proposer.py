@@ -59,7 +59,7 @@ class Proposer:
         self._loop = asyncio.get_running_loop()
         self._find_leader = find_leader
         self._send = send
-        self._origin = secrets.token_bytes(16)
+        self._id = secrets.token_bytes(16)
         self._waiting: OrderedDict[Proposal, None] = OrderedDict()
         self._sent: deque[Proposal] = deque()
         self._waiting_bytes = self._sent_bytes = 0
@@ -121,7 +121,7 @@ class Proposer:
 
     def on_missing(self, missing: Missing) -> None:
         """Send again what the leader lacks, once for all probes that were sent before."""
-        if (missing.origin, missing.attempt) == (self._origin, self._attempt):
+        if (missing.proposer, missing.attempt) == (self._id, self._attempt):
             self._attempt += 1
             self._transmit(max(0, missing.first - self._floor))
 
@@ -138,7 +138,7 @@ class Proposer:
 
     def on_applied(self, run: CommandSequence, results: list[Any]) -> None:
         """Give the callers their results, if the run is of this node."""
-        if run.origin == self._origin:
+        if run.proposer == self._id:
             assert run.first <= self._floor, "a leader skips only commands that were given up"
             results = results[self._floor - run.first :]
             self._floor += len(results)
@@ -199,5 +199,5 @@ class Proposer:
             self._submit(first, commands)
 
     def _submit(self, first: int, commands: list[bytes]) -> None:
-        run = CommandSequence(self._origin, first, commands)
+        run = CommandSequence(self._id, first, commands)
         self._send(self._leader, Submit(self._term, self._floor, self._attempt, run))

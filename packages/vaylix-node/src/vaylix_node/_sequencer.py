@@ -1,4 +1,4 @@
-"""The leader's side of proposals: logs the commands of each origin in their order, and once.
+"""The leader's side of proposals: logs the commands of each proposer in their order, and once.
 
 What a leader has accepted is known only in its memory. That is enough, since a run is for one term,
 and a node that restarts never leads in the same term again.
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 # Runs are dropped while so much waits for the log; their senders find that out by a probe.
 QUEUE_BYTES_MAX: Final = 64 * 1024 * 1024
 # A message of a node does not outlast so many restarts of that node.
-ORIGINS_MAX: Final = 64
+PROPOSERS_MAX: Final = 64
 
 
 class Sequencer:
@@ -32,7 +32,7 @@ class Sequencer:
     def __init__(self, driver: Driver, send: Callable[[str, Missing | Committed], object]) -> None:
         self._driver = driver
         self._send = send
-        # The number of the next command, by member and origin.
+        # The number of the next command, by member and proposer.
         self._expected: dict[str, dict[bytes, int]] = {}
         self._queue: deque[tuple[str, CommandSequence, int]] = deque()
         self._queue_bytes = 0
@@ -43,17 +43,17 @@ class Sequencer:
         """Accept the commands of a run that are next."""
         if not self._driver.status.leads_in(submit.term):
             return
-        run, origins = submit.run, self._expected.setdefault(sender, {})
-        expected = max(origins.get(run.origin, 0), submit.floor)
+        run, proposers = submit.run, self._expected.setdefault(sender, {})
+        expected = max(proposers.get(run.proposer, 0), submit.floor)
         if run.first > expected and not run.commands:
-            self._send(sender, Missing(run.origin, submit.attempt, expected))
+            self._send(sender, Missing(run.proposer, submit.attempt, expected))
         end = run.first + len(run.commands)
         if not run.first <= expected < end or self._queue_bytes >= QUEUE_BYTES_MAX:
             return
-        origins[run.origin] = end
-        if len(origins) > ORIGINS_MAX:
-            del origins[next(iter(origins))]
-        run = CommandSequence(run.origin, expected, run.commands[expected - run.first :])
+        proposers[run.proposer] = end
+        if len(proposers) > PROPOSERS_MAX:
+            del proposers[next(iter(proposers))]
+        run = CommandSequence(run.proposer, expected, run.commands[expected - run.first :])
         size_bytes = run.size_bytes
         self._queue.append((sender, run, size_bytes))
         self._queue_bytes += size_bytes

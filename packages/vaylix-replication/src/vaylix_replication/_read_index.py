@@ -204,12 +204,12 @@ def _release(state: NodeState, leading: LeaderState, read_round: ReadRound) -> N
     leading.reads_waiting_count -= len(read_round.reads)
     leading.confirmed_time_ms = max(leading.confirmed_time_ms, read_round.time_ms)
     for read in read_round.reads:
-        if read.origin is None:
+        if read.requester is None:
             state.confirmed_reads.append(
                 ReadState(read.context, read_round.index, read_round.time_ms)
             )
         else:
-            _reply(state, read.origin, read.context, read_round)
+            _reply(state, read.requester, read.context, read_round)
 
 
 def _reply(state: NodeState, recipient: str, request_id: int, granted: ReadRound | None) -> None:

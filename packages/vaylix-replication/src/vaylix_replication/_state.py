@@ -53,11 +53,11 @@ Instant: TypeAlias = int | float
 class WaitingRead:
     """A read that waits for a round."""
 
-    __slots__ = ("context", "origin")
+    __slots__ = ("context", "requester")
 
-    def __init__(self, origin: str | None, context: Context) -> None:
+    def __init__(self, requester: str | None, context: Context) -> None:
         # None for a read of this node; otherwise the follower, and `context` is its request id.
-        self.origin = origin
+        self.requester = requester
         self.context = context
 
 
@@ -345,7 +345,7 @@ class NodeState:
 
     def drop_local_reads(self, reads: list[WaitingRead]) -> None:
         """Drop the reads of this node. Followers that asked notice the change of leader."""
-        self.dropped_reads.extend(read.context for read in reads if read.origin is None)
+        self.dropped_reads.extend(read.context for read in reads if read.requester is None)
 
     # -- Membership and state machine version -------------------------------------------------
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
-from support.backup_origins import (
+from support.backup_parents import (
     assert_asks,
     assert_taken,
     chains,
@@ -66,7 +66,7 @@ async def test_an_earlier_state_is_verified_at_once_and_restored_once_its_source
     (old,) = (path.parent.name for path in chains(site))
     pitr(site, "a", "b")
     await serve(site, "b")
-    assert f"origin: restored from {old}\n" in site.tool("list").stdout
+    assert f"parent: restored from {old}\n" in site.tool("list").stdout
     assert site.tool("verify").exit_code == 0
     assert "--database" in site.restore().stderr
     await serve(site, "b", b"new")
@@ -148,7 +148,7 @@ async def test_a_restore_asks_if_the_source_has_written_since_a_drill_began(site
 
 
 @pytest.mark.parametrize("first", ["pitr", "backup"])
-async def test_a_directory_that_has_never_uploaded_passes_its_origin_on(site, first) -> None:
+async def test_a_directory_that_has_never_uploaded_passes_its_parent_on(site, first) -> None:
     await serve(site, "a", b"old")
     if first == "pitr":
         pitr(site, "a", "b", lost=0)
@@ -159,7 +159,7 @@ async def test_a_directory_that_has_never_uploaded_passes_its_origin_on(site, fi
     await assert_taken(site, b"new")
 
 
-async def test_a_cluster_from_the_copy_of_a_replaced_node_knows_its_origin(site) -> None:
+async def test_a_cluster_from_the_copy_of_a_replaced_node_knows_its_parent(site) -> None:
     await serve_as_cluster(site, "a", b"old")
     (site.path / "copy").mkdir()
     run(
@@ -175,7 +175,7 @@ async def test_a_cluster_from_the_copy_of_a_replaced_node_knows_its_origin(site)
         await replace_first_node(site, cluster)
     pitr(site, "copy", "b", lost=0)
     await serve_as_cluster(site, "b", b"restored")
-    assert "origin: restored from cluster-" in site.tool("list").stdout
+    assert "parent: restored from cluster-" in site.tool("list").stdout
     await assert_asks(site, b"new", b"restored")
 
 

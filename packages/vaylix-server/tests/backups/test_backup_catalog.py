@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from vaylix_server.backups.continuous.catalog import databases_in
-from vaylix_server.backups.continuous.files import Origin, PieceHead
+from vaylix_server.backups.continuous.files import Genesis, PieceHead
 from vaylix_server.backups.continuous.names import BackupKey, FileName
 from vaylix_server.backups.continuous.recovery.choice import candidates, in_use
 from vaylix_server.interfaces import StoredFile
@@ -34,11 +34,11 @@ def database(identity, first, last, *, wrote=0, source=None, skew=0, **options):
         )
         listing.append(StoredFile(KEY.path(file), 1, minute * MINUTE))
     version = source and (source.version if options.get("resumes") else f"{source.name}@1")
-    origin = Origin(options.get("directory", identity), start, {}, version)
+    genesis = Genesis(options.get("directory", identity), start, {}, version)
     if source:
         # Entry numbers are minutes.
-        origin = msgspec.structs.replace(origin, restored_index=start)
-    head = PieceHead(origin, times[0], None, 0 if options.get("stopped") else 2 * MINUTE)
+        genesis = msgspec.structs.replace(genesis, restored_index=start)
+    head = PieceHead(genesis, times[0], None, 0 if options.get("stopped") else 2 * MINUTE)
     return databases_in(listing, KEY)[name].with_heads({CHAIN: head})
 
 
@@ -112,8 +112,8 @@ def test_a_drill_does_not_replace_production_by_becoming_another_database() -> N
 
 def test_a_clock_ahead_does_not_date_a_copied_directory_after_the_end_of_its_source() -> None:
     drill = database("x", 160, 300, wrote=300, skew=90)
-    origin = Origin("x", 150, {}, ancestry=Ancestry(made_ms=249 * MINUTE, sources={"p": 150}))
-    head = msgspec.structs.replace(drill.heads[CHAIN], origin=origin)
+    genesis = Genesis("x", 150, {}, ancestry=Ancestry(made_ms=249 * MINUTE, sources={"p": 150}))
+    head = msgspec.structs.replace(drill.heads[CHAIN], genesis=genesis)
     assert candidates(by_name(P, drill.with_heads({CHAIN: head}))) == [P.name, drill.name]
 
 
@@ -141,8 +141,8 @@ def test_the_listing_of_a_week_at_an_interval_of_a_second_takes_under_300_mib() 
 @pytest.mark.parametrize("trial_wrote", [0, 215])
 def test_a_trial_that_goes_on_is_not_taken_instead_of_production(source, trial_wrote) -> None:
     trial = database("t", 210, 300, wrote=trial_wrote, **SUCCESSOR)
-    origin = SUCCESSOR if source == "the lost database" else {"source": trial}
-    production = database("r", 220, 240, wrote=240, **origin)
+    parent = SUCCESSOR if source == "the lost database" else {"source": trial}
+    production = database("r", 220, 240, wrote=240, **parent)
     is_in_doubt = trial_wrote or source == "the trial"
     expected = [trial.name, production.name] if is_in_doubt else [production.name]
     assert candidates(by_name(P, trial, production)) == expected

@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 import vaylix_protocol as vtp
-from support.backup_origins import cluster_of_one, write
+from support.backup_parents import cluster_of_one, write
 from support.backup_site import back_up, lines_in, wait_for_reason
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_protocol.reach import describe_reach
@@ -203,7 +203,7 @@ async def test_the_name_of_a_chain_does_not_accept_the_snapshot_of_a_diverged_no
     store = files.BackupFiles(DirectoryStore(site.store), read_key(site.key))
     (database,) = read_databases(store).values()
     ((chain, head),) = database.heads.items()
-    mark_suspects(store, (head.origin.node_id, cluster_id), range(10**6))
+    mark_suspects(store, (head.genesis.node_id, cluster_id), range(10**6))
     assert_fails(site, "whose data differed", "--chain", chain)
 
 

@@ -132,7 +132,7 @@ async def test_both_ways_around_the_snapshots_of_a_diverged_node_restore(site) -
     store = files.BackupFiles(DirectoryStore(site.store), read_key(site.key))
     (database,) = read_databases(store).values()
     _, head, _ = (database.heads[name] for name in database.chains)
-    mark_suspects(store, (head.origin.node_id, cluster_id), range(head.origin.first_index, 10**6))
+    mark_suspects(store, (head.genesis.node_id, cluster_id), range(head.genesis.first_index, 10**6))
     sound, suspect = lines_in(site.restore())
     assert await site.restored_value(*suspect) == b"2"
     assert await site.restored_value(*sound) == b"0"

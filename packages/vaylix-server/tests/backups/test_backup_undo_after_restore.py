@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
-from support.backup_origins import cluster_of_one, write
+from support.backup_parents import cluster_of_one, write
 from support.backup_site import lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_protocol.times import time_text

@@ -7,14 +7,14 @@ import os
 import pytest
 
 from vaylix_server.backups.continuous.catalog import is_fork
-from vaylix_server.backups.continuous.files import BackupFiles, DamagedFileError, Origin, PieceHead
+from vaylix_server.backups.continuous.files import BackupFiles, DamagedFileError, Genesis, PieceHead
 from vaylix_server.backups.continuous.names import BackupKey, FileName
 from vaylix_server.backups.continuous.upload.retention import prune, survey
 from vaylix_server.builtin.backup_directory import DirectoryStore
 
 KEY = BackupKey(bytes(32))
 DATABASE = KEY.database("a", is_cluster=True)
-HEAD = PieceHead(Origin("a", 0, {}), 0, None)
+HEAD = PieceHead(Genesis("a", 0, {}), 0, None)
 WINDOW = 25
 
 
@@ -136,4 +136,4 @@ def test_equal_content_under_one_name_shares_no_salt_and_no_ciphertext(folder) -
 def test_which_chains_of_one_directory_conflict(is_cluster, serial, index, expected) -> None:
     database = KEY.database("a", is_cluster=is_cluster)
     earlier = FileName(database, "1-a", serial, index, 0, 0, is_base=False)
-    assert is_fork(earlier, "2-b", Origin("a", 10, {"1-a": 5})) is expected
+    assert is_fork(earlier, "2-b", Genesis("a", 10, {"1-a": 5})) is expected

@@ -61,7 +61,7 @@ def test_a_tool_has_one_help_for_both_flags(tool: str) -> None:
     assert short == long
 
 
-def test_the_settings_are_shown_with_their_origin_as_a_file_for_the_next_start(
+def test_the_settings_are_shown_with_their_source_as_a_file_for_the_next_start(
     tmp_path: Path,
 ) -> None:
     file = tmp_path / "vaylix.toml"

@@ -205,7 +205,7 @@ def test_a_file_gives_settings_and_variables_and_flags_win_over_it(tmp_path: Pat
     assert configuration.settings == Settings(
         port=3, wal_sync="buffered", disable_compression=True, max_connections=16
     )
-    assert configuration.origins == {
+    assert configuration.sources == {
         "port": "--port",
         "wal_sync": "VAYLIX_WAL_SYNC",
         "disable_compression": f"disable-compression in {file}",

@@ -150,17 +150,17 @@ async def test_a_copy_does_not_wait_long_for_a_silent_read_replica(tmp_path, mon
         await until_true(lambda: not (copy.settings.data_dir / "data-copied").exists())
 
 
-@pytest.mark.parametrize("origin", ["grown", "restored"])
-async def test_copies_that_all_voters_have_confirmed_find_a_later_divergence(tmp_path, origin):
+@pytest.mark.parametrize("way", ["grown", "restored"])
+async def test_copies_that_all_voters_have_confirmed_find_a_later_divergence(tmp_path, way):
     cluster = LocalCluster(tmp_path, 1, data_check_interval_seconds=1, **SHORT_LOG)
     (first,) = cluster.nodes
-    source = tmp_path / "source" if origin == "restored" else first.settings.data_dir
+    source = tmp_path / "source" if way == "restored" else first.settings.data_dir
     alone = {"cluster_peers": "", "replication_role": "standalone", "data_dir": source}
     standalone = LocalNode(replace(first.settings, **alone), ())
     await standalone.start()
     assert await standalone.ask(vtp.Set(b"old", b"1")) == vtp.Ok()
     await standalone.stop()
-    if origin == "restored":
+    if way == "restored":
         flags = [f"--source-dir={source}", f"--target-dir={first.settings.data_dir}"]
         done = CliRunner().invoke(tools.pitr, ["restore", *flags, "--to-sequence=2"])
         assert done.exit_code == 0, done.output

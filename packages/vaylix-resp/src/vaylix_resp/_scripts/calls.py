@@ -122,10 +122,10 @@ def unusual_reply(interpreter: Interpreter, source: bytes, *, has_written: bool)
     try:
         reply = interpreter.take_unusual()
     except LimitError as violation:
-        raise LimitError(f"{violation}{_origin(source)}") from None
+        raise LimitError(f"{violation}{_suffix(source)}") from None
     except Error as error:
         # As in Redis, what it has written before its error stays.
-        reply = error_reply(error.text + _origin(source))
+        reply = error_reply(error.text + _suffix(source))
     reply.has_written = has_written
     return reply
 
@@ -143,5 +143,5 @@ def size_of(reply: Reply) -> int:
     return _TOKEN_BYTES * len(reply.tokens) + sum(sizes)
 
 
-def _origin(source: bytes) -> str:
+def _suffix(source: bytes) -> str:
     return f" script: {digest_of(source).decode()}"

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _FILE_NAME: Final = "data-engine"
 # Earlier releases gave the marker this name in a copy or a restore.
-_ORIGIN_NAME: Final = "data-engine-origin"
+_OLD_NAME: Final = "data-engine-origin"
 
 
 def outdated_data_warning(directory: Path) -> str | None:
@@ -36,7 +36,7 @@ def outdated_data_warning(directory: Path) -> str | None:
     )
 
 
-def record_origin(source: Path, target: Path) -> None:
+def copy_markers(source: Path, target: Path) -> None:
     """Give a copy or a restore the markers of its source; raise OSError."""
     vfs = RealVfs()
     if (engine := _engine_of(source)) is not None:
@@ -46,8 +46,8 @@ def record_origin(source: Path, target: Path) -> None:
 
 
 def _marker_of(directory: Path) -> Path:
-    origin = directory / _ORIGIN_NAME
-    return origin if os.path.lexists(origin) else directory / _FILE_NAME
+    old = directory / _OLD_NAME
+    return old if os.path.lexists(old) else directory / _FILE_NAME
 
 
 def _engine_of(directory: Path) -> str | None:

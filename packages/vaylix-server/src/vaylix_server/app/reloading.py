@@ -48,7 +48,7 @@ class Reloader:
         # As they were read. The server's own differ: it respells names, and may lower a limit.
         self._in_force = settings
         self._source = source or (
-            lambda earlier: Configuration(settings=earlier, origins={}, notes=())
+            lambda earlier: Configuration(settings=earlier, sources={}, notes=())
         )
         self._check = check
         self._lock = asyncio.Lock()
@@ -77,7 +77,7 @@ class Reloader:
                 "applied": _names(changes) or "none",
                 "pending_restart": _names(pending),
                 "overruled": ",".join(
-                    f"{_names([name])} by {read.origins[name]}" for name in read.overruled
+                    f"{_names([name])} by {read.sources[name]}" for name in read.overruled
                 ),
             }
             entries = {name: text for name, text in entries.items() if text}

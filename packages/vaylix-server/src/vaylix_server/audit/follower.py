@@ -125,8 +125,8 @@ class AuditFollower:
             )
             if lines := lines[: window - unconfirmed]:
                 # The first records of two nodes can be equal.
-                origin = (socket.gethostname(), str(self._path), lines[0])
-                self._log_id = self._log_id or _digest(ascii(origin).encode())
+                identity = (socket.gethostname(), str(self._path), lines[0])
+                self._log_id = self._log_id or _digest(ascii(identity).encode())
                 self._sink.send(lines, self._log_id)
                 self._record_gap(max(sent, self._gap_end) + 1, first - 1)
                 sent, line = first + len(lines) - 1, lines[-1]

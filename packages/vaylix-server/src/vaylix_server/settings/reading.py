@@ -68,7 +68,7 @@ class Configuration:
 
     settings: Settings
     # By field: the flag, variable or file that gave it. What is missing has its default.
-    origins: Mapping[str, str]
+    sources: Mapping[str, str]
     # What an operator should know, for the log.
     notes: tuple[str, ...]
     # Why a server must not start. Tools still work, since they may lack the server's flags.
@@ -143,12 +143,12 @@ def read_configuration(
     given: dict[str, _Given] = {}
     for name in kinds:
         variable = variable_of(name)
-        sources = (
+        layers = (
             (file, name, f"{flag_of(name)[2:]} in {config}"),
             (environ, variable, variable),
             (flags, name, flag_of(name)),
         )
-        for rank, (texts, key, source) in reversed(tuple(enumerate(sources))):
+        for rank, (texts, key, source) in reversed(tuple(enumerate(layers))):
             if key in texts:
                 value = (
                     _parse_option(choices[name], name, texts[key], source)
@@ -178,14 +178,14 @@ def read_configuration(
             f"--max-value-bytes {settings.max_value_bytes} is more than one request can carry; "
             "set --max-request-payload-bytes above it, too"
         )
-    origins = {name: one.source for name, one in given.items()}
+    sources = {name: one.source for name, one in given.items()}
     overruled = tuple(
         name
         for name, text in file.items()
-        if name in origins and text != flags.get(name, environ.get(variable_of(name), text))
+        if name in sources and text != flags.get(name, environ.get(variable_of(name), text))
     )
     return Configuration(
-        settings=settings, origins=origins, notes=tuple(notes), faults=faults, overruled=overruled
+        settings=settings, sources=sources, notes=tuple(notes), faults=faults, overruled=overruled
     )
 
 

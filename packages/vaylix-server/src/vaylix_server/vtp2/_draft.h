@@ -45,7 +45,7 @@ typedef struct {
     uint32_t *firsts;
     uint8_t *bodies;
     size_t count;
-} Origins;
+} Framing;
 
 static inline Mark draft_mark(const Draft *draft) {
     Mark mark = {.hole_bytes = draft->hole_bytes};
@@ -132,10 +132,10 @@ static inline void draft_count_command(Draft *draft, const Mark *mark) {
     buffer_append(&draft->buffers[FIRSTS], &first, sizeof first);
 }
 
-/* Write the `draft_command_bytes` of at least one command, and fill in their origins.
+/* Write the `draft_command_bytes` of at least one command, and fill in their framing.
 
 False without memory, also if the draft has lacked it before. */
-static bool draft_finish(Draft *draft, uint8_t *commands, Origins *origins) {
+static bool draft_finish(Draft *draft, uint8_t *commands, Framing *framing) {
     Buffer *buffers = draft->buffers;
     Mark end = draft_mark(draft);
     Kept last = {(uint32_t)buffers[BODIES].used, (uint32_t)draft_hole_count(draft)};
@@ -161,38 +161,38 @@ static bool draft_finish(Draft *draft, uint8_t *commands, Origins *origins) {
     if (!memory) return false;
     for (int each = 0; each < COMMANDS; each++)
         if (buffers[each].used) memcpy(memory + at[each], buffers[each].start, buffers[each].used);
-    *origins = (Origins){(Hole *)memory, (Kept *)(memory + at[REQUESTS]),
+    *framing = (Framing){(Hole *)memory, (Kept *)(memory + at[REQUESTS]),
                          (uint32_t *)(memory + at[FIRSTS]), memory + at[BODIES],
                          end.used[FIRSTS] / sizeof(uint32_t)};
     return true;
 }
 
 /* The start of a body. No hole lies in its flags, request id and opcode. */
-static inline const uint8_t *origins_prefix(const Origins *origins, size_t request) {
-    return origins->bodies + origins->requests[request].body_at;
+static inline const uint8_t *framing_prefix(const Framing *framing, size_t request) {
+    return framing->bodies + framing->requests[request].body_at;
 }
 
-static size_t origins_body_bytes(const Origins *origins, size_t request) {
-    const Kept *kept = &origins->requests[request];
+static size_t framing_body_bytes(const Framing *framing, size_t request) {
+    const Kept *kept = &framing->requests[request];
     size_t size = kept[1].body_at - kept[0].body_at;
     for (size_t hole = kept[0].first_hole; hole < kept[1].first_hole; hole++)
-        size += origins->holes[hole].size;
+        size += framing->holes[hole].size;
     return size;
 }
 
-static void origins_write_body(const Origins *origins, size_t request, const uint8_t *commands,
+static void framing_write_body(const Framing *framing, size_t request, const uint8_t *commands,
                                uint8_t *body) {
-    const Kept *kept = &origins->requests[request];
+    const Kept *kept = &framing->requests[request];
     size_t copied = kept[0].body_at;
     for (size_t number = kept[0].first_hole; number < kept[1].first_hole; number++) {
-        const Hole *hole = &origins->holes[number];
+        const Hole *hole = &framing->holes[number];
         size_t before = hole->body_at - copied;
-        memcpy(body, origins->bodies + copied, before);
+        memcpy(body, framing->bodies + copied, before);
         memcpy(body + before, commands + hole->command_at, hole->size);
         copied += before;
         body += before + hole->size;
     }
-    memcpy(body, origins->bodies + copied, kept[1].body_at - copied);
+    memcpy(body, framing->bodies + copied, kept[1].body_at - copied);
 }
 
 #endif

@@ -35,7 +35,7 @@ cdef extern from "_draft.h":
     ctypedef struct Mark:
         pass
 
-    ctypedef struct Origins:
+    ctypedef struct Framing:
         void *holes
         uint32_t *firsts
         size_t count
@@ -46,11 +46,11 @@ cdef extern from "_draft.h":
     void draft_free(Draft *draft)
     bint draft_is_out_of_memory(const Draft *draft)
     size_t draft_command_bytes(const Draft *draft)
-    bint draft_finish(Draft *draft, uint8_t *commands, Origins *origins)
-    const uint8_t *origins_prefix(const Origins *origins, size_t request)
-    size_t origins_body_bytes(const Origins *origins, size_t request)
-    void origins_write_body(
-        const Origins *origins, size_t request, const uint8_t *commands, uint8_t *body
+    bint draft_finish(Draft *draft, uint8_t *commands, Framing *framing)
+    const uint8_t *framing_prefix(const Framing *framing, size_t request)
+    size_t framing_body_bytes(const Framing *framing, size_t request)
+    void framing_write_body(
+        const Framing *framing, size_t request, const uint8_t *commands, uint8_t *body
     )
 
 cdef extern from "_requests.h":
@@ -88,11 +88,11 @@ cdef extern from "_replies.h":
         size_t used
         size_t body_bytes_max
 
-    void put_body(Output *output, Reader *results, const Origins *origins, size_t request)
+    void put_body(Output *output, Reader *results, const Framing *framing, size_t request)
     void put_value_head(
-        uint8_t *head, const Origins *origins, size_t request, const uint8_t *value, size_t size
+        uint8_t *head, const Framing *framing, size_t request, const uint8_t *value, size_t size
     )
-    void put_frames(Output *output, Reader *results, const Origins *origins, size_t index)
+    void put_frames(Output *output, Reader *results, const Framing *framing, size_t index)
 
 cdef extern from "sys/socket.h":
     struct iovec:

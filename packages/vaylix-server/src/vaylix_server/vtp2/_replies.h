@@ -110,19 +110,19 @@ static void put_payload(Output *output, Reader *results, unsigned kind) {
 }
 
 /* The body of the reply to a request, from the next result. */
-static inline void put_body(Output *output, Reader *results, const Origins *origins,
+static inline void put_body(Output *output, Reader *results, const Framing *framing,
                             size_t request) {
     unsigned kind = read_choice(results, RESULT_ATOMIC);
-    put_bytes(output, origins_prefix(origins, request) + 1, ID_BYTES);
+    put_bytes(output, framing_prefix(framing, request) + 1, ID_BYTES);
     put_number(output, kind == RESULT_NOT_FOUND ? STATUS_NOT_FOUND : STATUS_OK, 1);
     put_payload(output, results, kind);
 }
 
-static inline void put_frame(Output *output, Reader *results, const Origins *origins,
+static inline void put_frame(Output *output, Reader *results, const Framing *framing,
                              size_t request) {
     size_t frame_at = output->used;
     output->used += HEADER_BYTES;
-    put_body(output, results, origins, request);
+    put_body(output, results, framing, request);
     size_t body_bytes = output->used - frame_at - HEADER_BYTES;
     if (body_bytes > output->body_bytes_max) output->body_bytes_max = body_bytes;
     if (output->start) frame_seal(output->start + frame_at, body_bytes, false);
@@ -131,10 +131,10 @@ static inline void put_frame(Output *output, Reader *results, const Origins *ori
 enum { VALUE_HEAD_BYTES = HEADER_BYTES + REPLY_HEAD_BYTES + 4 };
 
 /* Writes what stands in front of `value` in its uncompressed frame. */
-static void put_value_head(uint8_t *head, const Origins *origins, size_t request,
+static void put_value_head(uint8_t *head, const Framing *framing, size_t request,
                            const uint8_t *value, size_t size) {
     Output output = {head, HEADER_BYTES, 0};
-    put_bytes(&output, origins_prefix(origins, request) + 1, ID_BYTES);
+    put_bytes(&output, framing_prefix(framing, request) + 1, ID_BYTES);
     put_number(&output, STATUS_OK, 1);
     put_number(&output, size, 4);
     frame_seal(head, VALUE_HEAD_BYTES - HEADER_BYTES, false);
@@ -144,14 +144,14 @@ static void put_value_head(uint8_t *head, const Origins *origins, size_t request
 }
 
 /* The uncompressed frames for one command; for an `Exec` also those for MULTI and its queue. */
-static void put_frames(Output *output, Reader *results, const Origins *origins, size_t index) {
-    size_t first = origins->firsts[index], last = origins->firsts[index + 1] - 1;
+static void put_frames(Output *output, Reader *results, const Framing *framing, size_t index) {
+    size_t first = framing->firsts[index], last = framing->firsts[index + 1] - 1;
     for (size_t request = first; request < last; request++) {
         Reader fixed = request == first ? reader_of(OK_RESULT, sizeof OK_RESULT)
                                         : reader_of(QUEUED_RESULT, sizeof QUEUED_RESULT);
-        put_frame(output, &fixed, origins, request);
+        put_frame(output, &fixed, framing, request);
     }
-    put_frame(output, results, origins, last);
+    put_frame(output, results, framing, last);
 }
 
 #endif

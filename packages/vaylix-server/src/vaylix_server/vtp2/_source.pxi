@@ -13,10 +13,10 @@ cdef class Source:
 
     cdef NativeCodec codec
     cdef bytes commands
-    cdef Origins origins
+    cdef Framing framing
 
     def __dealloc__(self):
-        PyMem_Free(self.origins.holes)
+        PyMem_Free(self.framing.holes)
 
     def send_results(self, size_t first, bytes results not None, /):
         cdef Reader reader = reader_of(_start(results), PyBytes_GET_SIZE(results))
@@ -27,7 +27,7 @@ cdef class Source:
         parts = [frames]
         while reader_left(&reader):
             parts.append(self._opening(index))
-            parts.append(self._special_frame(&reader, self.origins.firsts[index + 1] - 1))
+            parts.append(self._special_frame(&reader, self.framing.firsts[index + 1] - 1))
             index += 1
             parts.append(self._plain_frames(&reader, &index))
         return b"".join(parts)
@@ -46,16 +46,16 @@ cdef class Source:
         parts = []
         for value in values:
             self._check(first)
-            view, request = _view_of(value), self.origins.firsts[first]
+            view, request = _view_of(value), self.framing.firsts[first]
             head = _new_bytes(NULL, VALUE_HEAD_BYTES)
-            put_value_head(_start(head), &self.origins, request, <uint8_t *>view.buf, view.len)
+            put_value_head(_start(head), &self.framing, request, <uint8_t *>view.buf, view.len)
             parts += (head, value)
             first += 1
         return parts
 
     def send_reply(self, size_t index, reply, /):
         self._check(index)
-        request_id = self._id(self.origins.firsts[index + 1] - 1)
+        request_id = self._id(self.framing.firsts[index + 1] - 1)
         return self._opening(index) + self.codec.connection.send_reply(request_id, reply)
 
     def requests(self, size_t index, /):
@@ -63,9 +63,9 @@ cdef class Source:
         cdef bytes body
         self._check(index)
         requests = []
-        for request in range(self.origins.firsts[index], self.origins.firsts[index + 1]):
-            body = _new_bytes(NULL, origins_body_bytes(&self.origins, request))
-            origins_write_body(&self.origins, request, _start(self.commands), _start(body))
+        for request in range(self.framing.firsts[index], self.framing.firsts[index + 1]):
+            body = _new_bytes(NULL, framing_body_bytes(&self.framing, request))
+            framing_write_body(&self.framing, request, _start(self.commands), _start(body))
             requests.append(decode_request(body))
         return requests
 
@@ -74,18 +74,18 @@ cdef class Source:
         named = []
         for number in range(count):
             self._check(first + number)
-            request = self.origins.firsts[first + number]
-            opcode = origins_prefix(&self.origins, request)[OPCODE_AT]
+            request = self.framing.firsts[first + number]
+            opcode = framing_prefix(&self.framing, request)[OPCODE_AT]
             named.append((self._id(request), NAMES[opcode]))
         return named
 
     cdef inline int _check(self, size_t index) except -1:
-        if index >= self.origins.count:
-            raise IndexError(f"the run has {self.origins.count} commands, none at {index}")
+        if index >= self.framing.count:
+            raise IndexError(f"the run has {self.framing.count} commands, none at {index}")
         return 0
 
     cdef bytes _id(self, size_t request):
-        return _new_bytes(origins_prefix(&self.origins, request) + 1, ID_BYTES)
+        return _new_bytes(framing_prefix(&self.framing, request) + 1, ID_BYTES)
 
     cdef bytes _plain_frames(self, Reader *reader, size_t *index):
         """Return the frames of results up to the first that is special, which has been checked."""
@@ -94,7 +94,7 @@ cdef class Source:
         cdef size_t end = index[0], size = 0
         while reader_left(&ahead):
             self._check(end)
-            put_frames(&output, &ahead, &self.origins, end)
+            put_frames(&output, &ahead, &self.framing, end)
             if ahead.has_failed:
                 raise ValueError(f"the result of command {end} is malformed")
             if output.body_bytes_max >= self.codec.special_body_bytes:
@@ -103,13 +103,13 @@ cdef class Source:
         cdef bytes frames = _new_bytes(NULL, size)
         output = Output(_start(frames), 0, 0)
         while index[0] < end:
-            put_frames(&output, reader, &self.origins, index[0])
+            put_frames(&output, reader, &self.framing, index[0])
             index[0] += 1
         return frames
 
     cdef bytes _opening(self, size_t index):
         """Return the replies to MULTI and the queued commands, if the command is an `Exec`."""
-        cdef size_t first = self.origins.firsts[index], last = self.origins.firsts[index + 1] - 1
+        cdef size_t first = self.framing.firsts[index], last = self.framing.firsts[index + 1] - 1
         cdef size_t request
         if first == last:
             return b""
@@ -123,13 +123,13 @@ cdef class Source:
         """Return the frame of the next result: compressed if that is due, or a refusal."""
         cdef Reader ahead = reader[0]
         cdef Output output = Output(NULL, 0, 0)
-        put_body(&output, &ahead, &self.origins, request)
+        put_body(&output, &ahead, &self.framing, request)
         if output.used > self.codec.frame_bytes_max:
             reader[0] = ahead
             return self._refusal(request, output.used - REPLY_HEAD_BYTES)
         cdef bytes body = _new_bytes(NULL, output.used)
         output = Output(_start(body), 0, 0)
-        put_body(&output, reader, &self.origins, request)
+        put_body(&output, reader, &self.framing, request)
         cdef bytes compressed = self.codec.compress(body)
         cdef bytes payload = body if compressed is None else compressed
         cdef bytes frame = _new_bytes(NULL, HEADER_BYTES + len(payload))

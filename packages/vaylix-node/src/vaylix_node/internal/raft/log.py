@@ -107,20 +107,20 @@ class ReplicationLog:
         `restored_entry` describes the one that the restored state ends with. The core also gets the
         newest history before it, unless that is damaged.
         """
-        origin = vaylix_replication.SnapshotMeta(configuration=configuration, semantics_version=0)
+        initial = vaylix_replication.SnapshotMeta(configuration=configuration, semantics_version=0)
         if not restored_entry:
-            return origin, None
+            return initial, None
         known = decode_snapshot_meta(restored_entry)
         if not known.configuration.members:
             known = msgspec.structs.replace(known, configuration=configuration)
         if self.first_index > known.index:
-            return (known if known.index else origin), None
+            return (known if known.index else initial), None
         try:
             oldest = self._check_recent_history(known.index)
         except StorageError as error:
             return known, error
         if oldest.first_index == 1:
-            return origin, None
+            return initial, None
         # Changes of the membership between the two are still in the log, and are read from there.
         base = msgspec.structs.replace(
             known,

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 # The second conflict reserves the keys, so the first attempt of the decoded jobs succeeds.
 _CONFLICTS_MAX: Final = 2
 _FIRST_ALLOWANCE_BYTES: Final = 64 * 1024
-# A message or outcome exists as bytes, as its origin, and as the next thing that is made of it.
+# A message or outcome exists as bytes, as its source, and as the next thing that is made of it.
 _COPY_COUNT: Final = 3
 # Refusals that have changed nothing, and that some of the commands would not get alone.
 _FOR_REFERENCE: Final = OF_SOME_JOB | OF_WRITES | VALUE_ERRORS

@@ -16,7 +16,7 @@ from vaylix_storage.errors import RestorePointError
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator, Mapping
 
-    from vaylix_server.backups.continuous.files import Origin, PieceHead
+    from vaylix_server.backups.continuous.files import Genesis, PieceHead
     from vaylix_server.backups.continuous.names import BackupKey
     from vaylix_server.interfaces import StoredFile
 
@@ -236,7 +236,7 @@ class Database:
         for name in self.chains:
             position = len(order)
             for at in reversed(range(len(order))):
-                if name not in heads or order[at] in heads[name].origin.seen:
+                if name not in heads or order[at] in heads[name].genesis.seen:
                     break
                 if known.continues(order[at], name):
                     position = at
@@ -249,7 +249,7 @@ class Database:
         """Return whether a chain began after the end of another, by both entries and time."""
         end, chain = self.chains[earlier].last_piece, self.chains[later]
         head = self.heads.get(later)
-        index = chain.last_piece.last_index if head is None else head.origin.first_index
+        index = chain.last_piece.last_index if head is None else head.genesis.first_index
         return end.last_index <= index and end.time_ms <= chain.begun_ms
 
     def serving(self, time_ms: int | None) -> Database:
@@ -395,9 +395,9 @@ def fork_of(database: Database, chosen: str, time_ms: int | None) -> str | None:
     heads = database.heads
     if chosen not in heads:
         return None
-    own, own_previous_ms = heads[chosen].origin, heads[chosen].previous_uptime_ms
+    own, own_previous_ms = heads[chosen].genesis, heads[chosen].previous_uptime_ms
     for name, head in heads.items():
-        if name == chosen or head.origin.node_id != own.node_id:
+        if name == chosen or head.genesis.node_id != own.node_id:
             continue
         if database.continues(chosen, name) or database.continues(name, chosen):
             continue
@@ -406,24 +406,24 @@ def fork_of(database: Database, chosen: str, time_ms: int | None) -> str | None:
         competes = is_cluster(database.name) and (time_ms is None or other.begun_ms <= time_ms)
         if is_fork(other.last_piece, chosen, own, head.previous_uptime_ms) or (
             competes
-            and is_fork(database.chains[chosen].last_piece, name, head.origin, own_previous_ms)
+            and is_fork(database.chains[chosen].last_piece, name, head.genesis, own_previous_ms)
         ):
             return name
     return None
 
 
-def is_fork(earlier: FileName, later: str, origin: Origin, previous_uptime_ms: int = 0) -> bool:
+def is_fork(earlier: FileName, later: str, genesis: Genesis, previous_uptime_ms: int = 0) -> bool:
     """Return whether two chains of one data directory cannot be one history.
 
-    `earlier` is the last piece of one, `later` the name of the other, which has this origin.
+    `earlier` is the last piece of one, `later` the name of the other, which has this genesis.
     `previous_uptime_ms` is from the head of that piece.
     """
-    if earlier.chain not in origin.seen and chain_number(earlier.chain) != chain_number(later):
+    if earlier.chain not in genesis.seen and chain_number(earlier.chain) != chain_number(later):
         return False
-    unseen = earlier.serial - origin.seen.get(earlier.chain, 0)
-    if (seen_ms := origin.seen_uptime_ms) is not None:
+    unseen = earlier.serial - genesis.seen.get(earlier.chain, 0)
+    if (seen_ms := genesis.seen_uptime_ms) is not None:
         # Pieces that replace each other share a serial.
         unseen = max(unseen, (earlier.uptime_ms > seen_ms) + (previous_uptime_ms > seen_ms))
-    went_back = earlier.last_index > origin.first_index
+    went_back = earlier.last_index > genesis.first_index
     # One upload of a killed process can arrive after the next start.
     return unseen > 1 or (went_back and (unseen > 0 or is_cluster(earlier.database)))

@@ -68,7 +68,7 @@ class DamagedFileError(CorruptionError):
         self.file = file
 
 
-class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
+class Genesis(msgspec.Struct, frozen=True, omit_defaults=True):
     """How a chain began: in which data directory, and at which entry.
 
     `seen` has the last serial that the most recent other chains had then. `restored_from` is the
@@ -96,7 +96,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     # The time of the first file that the database is known to have had.
     begun_ms: int = 0
 
-    def inheriting(self, other: Origin, written_ms: int = 0) -> Origin:
+    def inheriting(self, other: Genesis, written_ms: int = 0) -> Genesis:
         """Return the same with what another chain of the database knows, and a time of a write."""
         directories = dict.fromkeys((*other.directories, *self.directories, other.node_id))
         ancestries = filter(None, (self.ancestry, other.ancestry))
@@ -112,7 +112,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
             begun_ms=min(filter(None, (self.begun_ms, other.begun_ms)), default=0),
         )
 
-    def after(self, restore: RestoreReport | None) -> Origin:
+    def after(self, restore: RestoreReport | None) -> Genesis:
         """Return the same for a directory that a restore may have made."""
         if restore is None:
             return self
@@ -127,7 +127,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
 class PieceHead(msgspec.Struct, frozen=True):
     """The first chunk of a piece. Time and revision are those of the header of a dump."""
 
-    origin: Origin
+    genesis: Genesis = msgspec.field(name="origin")  # Stored pieces have this key.
     created_at_ms: int
     source_revision: int | None
     # A node that uploads nothing for longer has ended or is cut off; 0 if the node is stopping.

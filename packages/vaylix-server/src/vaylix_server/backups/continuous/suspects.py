@@ -41,7 +41,7 @@ def find_suspects(files: BackupFiles, database: Database) -> set[FileName]:
         node_id, first, last = found["node"], int(found["first"]), int(found["last"])
         if stored.name == _marker_path(files.key, database.name, node_id, first, last):
             for name, chain in database.chains.items():
-                if name not in database.heads or database.heads[name].origin.node_id == node_id:
+                if name not in database.heads or database.heads[name].genesis.node_id == node_id:
                     suspects |= {base for base in chain.bases if first <= base.last_index <= last}
     return suspects
 

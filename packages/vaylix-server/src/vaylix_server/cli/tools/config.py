@@ -38,16 +38,16 @@ def show() -> None:
         emit(without_credentials(f"# {note}"))
     for setting in dataclasses.fields(configuration.settings):
         value = getattr(configuration.settings, setting.name)
-        name, origin = flag_of(setting.name)[2:], configuration.origins.get(setting.name)
+        name, source = flag_of(setting.name)[2:], configuration.sources.get(setting.name)
         text = json.dumps(value if isinstance(value, int) else str(value), ensure_ascii=False)
         if value is None:
             emit(f"# {name} is unset")
-        elif origin is None:
+        elif source is None:
             emit(f"# {name} = {text}")
         elif not setting.repr or without_credentials(text) != text:
-            emit(f"# {name} comes from {origin}")
+            emit(f"# {name} comes from {source}")
         else:
-            emit(f"{name} = {text}  # {origin}")
+            emit(f"{name} = {text}  # {source}")
     # Last, so that a terminal still shows them.
     for warning in warnings:
         emit(without_credentials(f"# warning: {warning}"))

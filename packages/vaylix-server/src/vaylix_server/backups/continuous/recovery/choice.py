@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_server.backups.continuous.files import Origin
+from vaylix_server.backups.continuous.files import Genesis
 from vaylix_server.backups.continuous.recovery.request import UnmetError
 from vaylix_storage.errors import RestorePointError
 
@@ -40,14 +40,14 @@ class Lifetime:
 
     def __init__(self, database: Database) -> None:
         self.database, heads, chains = database, database.heads, database.chains
-        origins = [head.origin for head in heads.values()]
+        geneses = [head.genesis for head in heads.values()]
         self.directories = {
-            each for origin in origins for each in (origin.node_id, *origin.directories)
+            each for genesis in geneses for each in (genesis.node_id, *genesis.directories)
         }
-        self.nodes = sorted({origin.node_name or origin.node_id for origin in origins})
+        self.nodes = sorted({genesis.node_name or genesis.node_id for genesis in geneses})
         # In a cluster, only the restored node knows of the restore.
-        self.origin = reduce(Origin.inheriting, reversed(origins))
-        self.source = (self.origin.restored_from or "").partition("@")[0]
+        self.genesis = reduce(Genesis.inheriting, reversed(geneses))
+        self.source = (self.genesis.restored_from or "").partition("@")[0]
         self.uploaded_ms = max(head.created_at_ms for head in heads.values())
         self.due_ms = max(head.created_at_ms + head.next_within_ms for head in heads.values())
         # How far the clock of its nodes is ahead of the store's.
@@ -59,17 +59,17 @@ class Lifetime:
             for name, head in heads.items()
         )
         # `begun_ms` is too late by the downtime between pruned files.
-        first_upload_ms = min(self.begun_ms, self.origin.begun_ms or self.begun_ms)
-        if self.origin.ancestry is not None:
+        first_upload_ms = min(self.begun_ms, self.genesis.begun_ms or self.begun_ms)
+        if self.genesis.ancestry is not None:
             # `cluster recover --standalone` may return to a folder from before the cluster.
-            self.begun_ms = max(self.begun_ms, self.origin.ancestry.made_ms)
-            first_upload_ms = max(first_upload_ms, self.origin.ancestry.made_ms)
+            self.begun_ms = max(self.begun_ms, self.genesis.ancestry.made_ms)
+            first_upload_ms = max(first_upload_ms, self.genesis.ancestry.made_ms)
         self.first_upload_ms = first_upload_ms
-        self.first_index = min(origin.first_index for origin in origins)
+        self.first_index = min(genesis.first_index for genesis in geneses)
         self.last_index = database.serving(None).last_index
         # The first piece that has the last entry; 0 if no chain has added an entry.
         self.written_ms = max(
-            max(head.origin.written_ms, _written_ms(chains[name], head.origin.first_index))
+            max(head.genesis.written_ms, _written_ms(chains[name], head.genesis.first_index))
             for name, head in heads.items()
         )
         # Unlike `written_ms`, this also dates entries that only the base of a new chain has.
@@ -78,7 +78,7 @@ class Lifetime:
             for chain in chains.values()
             if chain.last_piece.last_index == self.last_index
         )
-        has_data = self.last_index > _FIRST_ENTRIES or any(origin.has_keys for origin in origins)
+        has_data = self.last_index > _FIRST_ENTRIES or any(genesis.has_keys for genesis in geneses)
         self.is_empty = not (has_data or self.source or self.written_ms)
         # Itself, and the databases that its data come from; `lifetimes` adds the indirect ones.
         self.ancestry = {database.name, self.source} - {""}
@@ -86,11 +86,11 @@ class Lifetime:
     @property
     def has_own_entries(self) -> bool:
         """Whether it has entries beyond those that it was restored from."""
-        return not self.is_empty and self.last_index != self.origin.restored_index
+        return not self.is_empty and self.last_index != self.genesis.restored_index
 
     def find_source(self, lives: Collection[Lifetime]) -> None:
         """Count as restored from the nearest of these that `Ancestry` names, if there is one."""
-        if (ancestry := self.origin.ancestry) is None:
+        if (ancestry := self.genesis.ancestry) is None:
             return
         earlier = [life for life in lives if life.first_upload_ms < ancestry.made_ms]
         for name, index in ancestry.sources.items():
@@ -103,8 +103,8 @@ class Lifetime:
                 has_ended = source.uploaded_ms <= made_ms
                 other_version = f"{self.source}@{ancestry.made_ms}"
                 version = source.database.version if has_ended else other_version
-                self.origin = msgspec.structs.replace(
-                    self.origin, restored_from=version, restored_index=index, restored_time=None
+                self.genesis = msgspec.structs.replace(
+                    self.genesis, restored_from=version, restored_index=index, restored_time=None
                 )
                 return
 
@@ -126,14 +126,14 @@ class Lifetime:
     def follows(self, other: Lifetime) -> bool:
         """Return whether it began with data of the other, which has uploaded nothing since."""
         if self.source == other.database.name:
-            is_from_last_upload = self.origin.restored_from == other.database.version
+            is_from_last_upload = self.genesis.restored_from == other.database.version
             return is_from_last_upload or other.uploaded_ms <= self.first_upload_for(other)
         return bool(self.directories & other.directories) and other.uploaded_ms < self.begun_ms
 
     def has_all_of(self, other: Lifetime) -> bool:
         """Return whether it began with as many entries as the other has."""
         is_copy = self.source == other.database.name
-        return (self.origin.restored_index if is_copy else self.first_index) >= other.last_index
+        return (self.genesis.restored_index if is_copy else self.first_index) >= other.last_index
 
     def continues(self, other: Lifetime) -> bool:
         """Return whether it began with all entries of the other, which had ended."""

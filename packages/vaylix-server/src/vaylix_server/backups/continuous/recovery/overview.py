@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def describe(
     databases: Mapping[str, Database], key: BackupKey, *, with_chains: bool
 ) -> Iterator[str]:
-    """Yield lines with the times, origin, nodes and size of each database."""
+    """Yield lines with the times, parent, nodes and size of each database."""
     lives, current = lifetimes(databases), candidates(databases)
     for name, database in databases.items():
         yield f"database {name}"
@@ -38,11 +38,11 @@ def describe(
 
 
 def _lifetime_lines(life: Lifetime) -> Iterator[str]:
-    point = f" as of {life.origin.restored_time}" if life.origin.restored_time else ""
-    origin = f"restored from {life.source}{point}" if life.source else "not a restore"
+    point = f" as of {life.genesis.restored_time}" if life.genesis.restored_time else ""
+    parent = f"restored from {life.source}{point}" if life.source else "none"
     written = f"by {time_text(life.written_ms)}" if life.written_ms else "none in this backup"
     size = sum(size for _, size in life.database.files())
-    yield f"  origin: {origin}"
+    yield f"  parent: {parent}"
     yield f"  nodes: {', '.join(life.nodes)}"
     yield f"  last write: {written}"
     yield f"  last upload: {time_text(life.uploaded_ms)}{', at a stop' if life.is_stopped else ''}"

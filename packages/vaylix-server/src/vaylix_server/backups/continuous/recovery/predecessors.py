@@ -52,11 +52,11 @@ def predecessors(
 
 def _inherited_until(life: Lifetime, earlier: Lifetime) -> int | None:
     """Return the time up to which a database has the writes of an earlier one; None for all."""
-    origin = life.origin
+    genesis = life.genesis
     if life.source == earlier.database.name:
-        if origin.restored_index >= earlier.last_index:
+        if genesis.restored_index >= earlier.last_index:
             return None
-        if origin.restored_time:
-            return parse_time(origin.restored_time, now_ms=0)
+        if genesis.restored_time:
+            return parse_time(genesis.restored_time, now_ms=0)
     # `pitr restore` records no time, but it cannot have taken writes from after the first upload.
     return life.first_upload_ms if earlier.last_entry_ms > life.first_upload_ms else None

@@ -178,7 +178,7 @@ def install(
 
 
 def report_of(restored: Restored) -> RestoreReport:
-    """Return what the new data directory records about its origin."""
+    """Return what the new data directory records about its parent."""
     return RestoreReport(
         backup_version=restored.database.version,
         chain=restored.chain,

@@ -21,7 +21,7 @@ from vaylix_server.backups.continuous.upload.gaps import is_in_log, read_entries
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_server.backups.continuous.files import BackupFiles, Origin
+    from vaylix_server.backups.continuous.files import BackupFiles, Genesis
     from vaylix_server.backups.continuous.names import FileName
     from vaylix_server.backups.continuous.upload.full_store import FullStoreWatch
     from vaylix_server.backups.continuous.upload.gaps import Gap
@@ -59,8 +59,8 @@ class Backfiller:
         self._gaps: list[Gap] = []
         # A failed upload may have arrived, so it is repeated with the same name and content.
         self._unsent: tuple[Gap, _Backfill] | None = None
-        # The origin of the node's chain, and the uptime of its last piece.
-        self._newest: tuple[Origin, int] | None = None
+        # The genesis of the node's chain, and the uptime of its last piece.
+        self._newest: tuple[Genesis, int] | None = None
         self._is_paused = True
         self._step_is_due, self._has_stepped = asyncio.Event(), asyncio.Event()
 
@@ -72,9 +72,9 @@ class Backfiller:
         """Begin no further backfill, since new writes are being uploaded."""
         self._is_paused = True
 
-    def resume(self, origin: Origin, uptime_ms: int) -> None:
+    def resume(self, genesis: Genesis, uptime_ms: int) -> None:
         """Go on, since the chain has all entries. One backfill follows even if a pause does."""
-        self._newest, self._is_paused = (origin, uptime_ms), False
+        self._newest, self._is_paused = (genesis, uptime_ms), False
         self._step_is_due.set()
 
     def needs_log_before(self, index: float = inf) -> bool:
@@ -108,10 +108,10 @@ class Backfiller:
         if self._gaps and self._newest is not None:
             await self._upload_next(self._gaps[0], *self._newest)
 
-    async def _upload_next(self, gap: Gap, origin: Origin, uptime_ms: int) -> None:
+    async def _upload_next(self, gap: Gap, genesis: Genesis, uptime_ms: int) -> None:
         if self._unsent is not None and self._unsent[0] is gap:
             _, backfill = self._unsent
-        elif (sealed := await self._seal_next(gap, origin, uptime_ms)) is not None:
+        elif (sealed := await self._seal_next(gap, genesis, uptime_ms)) is not None:
             backfill = sealed
         else:
             return self._leave(gap)
@@ -124,7 +124,7 @@ class Backfiller:
             return self._leave(gap)
         return await self._put(gap, backfill)
 
-    async def _seal_next(self, gap: Gap, origin: Origin, uptime_ms: int) -> _Backfill | None:
+    async def _seal_next(self, gap: Gap, genesis: Genesis, uptime_ms: int) -> _Backfill | None:
         source = self._source
         await self._date_base(gap)
         if not await is_in_log(source, gap):
@@ -140,7 +140,7 @@ class Backfiller:
             is_backfill=True,
         )
         position = source.position()
-        head = PieceHead(origin, position.wall_ms, position.source_revision)
+        head = PieceHead(genesis, position.wall_ms, position.source_revision)
         sealed = await self._calls.run(lambda: self._files.seal_piece(file, head, entries.groups))
         return _Backfill(file, sealed, entries.has_more)
 

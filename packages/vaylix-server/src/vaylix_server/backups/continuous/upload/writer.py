@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from vaylix_node.internal.system import timeouts
 from vaylix_node.internal.system.background import start_task
 from vaylix_protocol.times import time_text
-from vaylix_server.backups.continuous.files import DamagedFileError, Origin, PieceHead, StoreError
+from vaylix_server.backups.continuous.files import DamagedFileError, Genesis, PieceHead, StoreError
 from vaylix_server.backups.continuous.names import FileName, chain_number
 from vaylix_server.backups.continuous.suspects import mark_suspects
 from vaylix_server.backups.continuous.upload.backfill import Backfiller
@@ -85,7 +85,7 @@ class _Piece(NamedTuple):
 class _Chain:
     """The chain that is being written. Times in seconds are by the loop's clock."""
 
-    origin: Origin
+    genesis: Genesis
     # When the uptime was 0.
     zero_at: float
     base: FileName
@@ -317,7 +317,7 @@ class BackupWriter:
 
     def _resume_backfills(self) -> None:
         if (chain := self._chain) is not None and chain.last_piece is not None:
-            self._backfiller.resume(chain.origin, chain.last_piece.uptime_ms)
+            self._backfiller.resume(chain.genesis, chain.last_piece.uptime_ms)
 
     def _end_idle_chain(self) -> None:
         """Give the chain up before other nodes prune it, which would look like a loss."""
@@ -380,8 +380,8 @@ class BackupWriter:
             is_base=False,
         )
         file = chain.replacing(file)
-        chain.origin = self._inheritance.added_to(
-            chain.origin, file.time_ms if entries.groups else 0
+        chain.genesis = self._inheritance.added_to(
+            chain.genesis, file.time_ms if entries.groups else 0
         )
         sealed = await self._seal(chain, file, entries, position)
         complete_at = now if position.is_current and not entries.has_more else None
@@ -393,7 +393,7 @@ class BackupWriter:
         next_ms = 0 if self._stopping.is_set() else round(2000 * self._period)
         previous_ms = chain.last_piece.uptime_ms if chain.last_piece else 0
         head = PieceHead(
-            chain.origin, position.wall_ms, position.source_revision, next_ms, previous_ms
+            chain.genesis, position.wall_ms, position.source_revision, next_ms, previous_ms
         )
         return await self._calls.run(lambda: self._files.seal_piece(file, head, entries.groups))
 
@@ -415,7 +415,7 @@ class BackupWriter:
         )
         latest = sorted(chains, key=lambda name: chains[name].modified_ms)[-_SEEN_CHAINS_MAX:]
         seen = {name: piece.serial if (piece := chains[name].last_piece) else 0 for name in latest}
-        origin = Origin(
+        genesis = Genesis(
             node_id,
             base.last_index,
             seen,
@@ -425,7 +425,7 @@ class BackupWriter:
             ancestry=self._ancestry,
         ).after(self._restored)
         self._backfiller.fill(open_gaps(found, base))
-        return _Chain(origin=origin, zero_at=zero_at, base=base, base_bytes=size)
+        return _Chain(genesis=genesis, zero_at=zero_at, base=base, base_bytes=size)
 
     async def _put_base(self, draft: FileName, task: str) -> tuple[FileName, int]:
         """Upload a new snapshot; return its name, which has its index and time, and its size."""

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from support.backup_origins import (
+from support.backup_parents import (
     assert_asks,
     assert_taken,
     chains,
@@ -18,13 +18,13 @@ from support.backup_origins import (
 from support.backup_site import lines_in
 from support.backup_site import site as site  # noqa: PLC0414 - a fixture
 from vaylix_protocol.times import time_text
-from vaylix_server.backups.continuous.files import Origin
+from vaylix_server.backups.continuous.files import Genesis
 
 pytestmark = pytest.mark.medium
 
 
 @pytest.mark.parametrize("way", ["grown", "restored"])
-async def test_a_cluster_keeps_its_origin_when_its_first_node_is_replaced(site, way) -> None:
+async def test_a_cluster_keeps_its_parent_when_its_first_node_is_replaced(site, way) -> None:
     async with site.server() as client:
         await site.write(client, b"old")
     if way == "restored":
@@ -33,7 +33,7 @@ async def test_a_cluster_keeps_its_origin_when_its_first_node_is_replaced(site, 
         await write(site, cluster, b"first")
         await replace_first_node(site, cluster)
     await assert_taken(site, b"new")
-    assert ("origin: restored from server-" in site.tool("list").stdout) == (way == "restored")
+    assert ("parent: restored from server-" in site.tool("list").stdout) == (way == "restored")
 
 
 async def test_a_restored_server_keeps_its_write_when_its_last_write_is_pruned(site) -> None:
@@ -54,7 +54,7 @@ async def test_a_restored_server_keeps_its_write_when_its_last_write_is_pruned(s
 
 async def test_a_pruned_time_is_not_taken_from_the_database_before(site) -> None:
     async with site.server() as client:
-        await site.write(client, b"origin")
+        await site.write(client, b"parent")
     old = chains(site)
     assert site.restore(name="b").exit_code == 0
     async with site.server("b") as client:
@@ -81,7 +81,7 @@ async def test_a_chain_that_cannot_be_read_is_no_failure_of_the_backup(site) -> 
 
 
 def test_a_chain_names_only_the_first_directories_of_its_database() -> None:
-    origin = Origin("own", 0, {})
+    genesis = Genesis("own", 0, {})
     for number in range(100):
-        origin = origin.inheriting(Origin(str(number), 0, {}))
-    assert origin.directories == tuple(map(str, range(32)))
+        genesis = genesis.inheriting(Genesis(str(number), 0, {}))
+    assert genesis.directories == tuple(map(str, range(32)))
