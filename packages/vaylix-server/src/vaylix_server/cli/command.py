@@ -21,7 +21,7 @@ from vaylix_server.cli.options import (
     DESCRIPTION,
     EPILOG,
     EXIT_FAILURE,
-    ServerCommand,
+    ServerGroup,
     server_options,
 )
 from vaylix_server.cli.protocol_flags import declared_choices
@@ -108,7 +108,7 @@ def root_command() -> click.Group:
         plugins,
         storage,
     )
-    return ServerCommand(
+    return ServerGroup(
         "vaylix",
         params=server_options(),
         callback=_serve,

@@ -72,7 +72,7 @@ def _disabled_plugins(args: list[str]) -> str:
     return ",".join(disabled) or os.environ.get("VAYLIX_DISABLE_PLUGINS", "")
 
 
-class ServerCommand(EscapingCommand, click.Group):
+class ServerGroup(EscapingCommand, click.Group):
     """Flags of the server, or the name of a tool.
 
     Refuses a flag that is given twice, since the second would silently win.
@@ -153,7 +153,7 @@ def _show_summary(ctx: click.Context, _param: click.Parameter, is_given: bool) -
     if not is_given or ctx.resilient_parsing:
         return
     command, formatter = ctx.command, ctx.make_formatter()
-    assert isinstance(command, ServerCommand)
+    assert isinstance(command, ServerGroup)
     command.format_usage(ctx, formatter)
     command.format_help_text(ctx, formatter)
     command.format_commands(ctx, formatter)

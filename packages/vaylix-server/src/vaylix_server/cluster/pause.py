@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.events import Events
 
 
-class Pause:
+class PauseControl:
     """Answers the two commands, and records them. Used on the loop's thread only."""
 
     def __init__(self, node_id: str, driver: Driver, events: Events) -> None:

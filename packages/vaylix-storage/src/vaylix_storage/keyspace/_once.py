@@ -38,7 +38,7 @@ class _RecordedSum(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
 _Recorded: TypeAlias = Answer | bool | _I64 | _RecordedSum
 
 
-class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class OnceRecord(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The outcome of the request with this digest."""
 
     digest: bytes
@@ -67,7 +67,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_DECODER: Final = msgspec.msgpack.Decoder(Record)
+_DECODER: Final = msgspec.msgpack.Decoder(OnceRecord)
 
 
 def request_digest(
@@ -87,7 +87,7 @@ def encode_record(digest: bytes, result: AtomicResult) -> bytes:
     return MAGIC + _ENCODER.encode((digest, result.succeeded, result.revision, results))
 
 
-def decode_record(value: bytes) -> Record | None:
+def decode_record(value: bytes) -> OnceRecord | None:
     """Return the record that a value holds, or None."""
     if not value.startswith(MAGIC):
         return None

@@ -35,7 +35,7 @@ class ClientLogin(Protocol):
         """Return the reply to a request that lacks its permission."""
 
 
-class Client(Protocol):
+class DumpClient(Protocol):
     """What backups must know of a connection."""
 
     presence: Callable[[], Presence]
@@ -45,7 +45,7 @@ class Client(Protocol):
         """Its user."""
 
 
-def authorize_again(client: Client, permission: Permission) -> ErrorReply | None:
+def authorize_again(client: DumpClient, permission: Permission) -> ErrorReply | None:
     """Return the refusal of a long command whose user has lost a permission on all keys."""
     client.login.refresh_rights()
     if client.login.rights is None:
@@ -91,7 +91,7 @@ class DumpSource(Protocol):
     def exclusive(self) -> AbstractAsyncContextManager[None]:
         """Return the lock under which a dump begins."""
 
-    async def begin(self, client: Client, *, outlasts_lock: bool = False) -> Dump:
+    async def begin(self, client: DumpClient, *, outlasts_lock: bool = False) -> Dump:
         """Begin a dump. Unless it `outlasts_lock`, it must be closed under the lock, too."""
 
 
@@ -109,5 +109,5 @@ class RestoreTarget(Protocol):
     async def refusal(self, dump: CheckedDump) -> ErrorReply | None:
         """Return why the dump cannot be restored here, None if it can."""
 
-    async def restore(self, dump: CheckedDump, client: Client) -> Reply:
+    async def restore(self, dump: CheckedDump, client: DumpClient) -> Reply:
         """Replace all keys, and answer with their number."""

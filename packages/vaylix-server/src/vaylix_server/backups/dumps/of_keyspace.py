@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractAsyncContextManager
 
-    from vaylix_server.backups.dumps.ends import Client
+    from vaylix_server.backups.dumps.ends import DumpClient
     from vaylix_server.limits.maintenance import Maintenance
     from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import StateMachine
@@ -93,7 +93,7 @@ class KeyspaceSource:
         """Return the lock of all iterations over the keys."""
         return self.iteration_lock.exclusive()
 
-    async def begin(self, client: Client, *, outlasts_lock: bool = False) -> Dump:
+    async def begin(self, client: DumpClient, *, outlasts_lock: bool = False) -> Dump:
         """Sort the keys. Only that needs the lock, so a slow client need not hold it."""
         del client
         # The node may have fallen behind while the dump waited for the lock.

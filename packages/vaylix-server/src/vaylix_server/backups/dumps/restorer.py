@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.access import Principal
-    from vaylix_server.backups.dumps.ends import Client
+    from vaylix_server.backups.dumps.ends import DumpClient
     from vaylix_server.backups.dumps.space import DumpSpace
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.state.machine import StateMachine
@@ -134,7 +134,7 @@ class Restorer:
         self._trimmer.trim()
         return self._memory.refuse_restore(content_bytes, entry_count)
 
-    async def restore(self, dump: CheckedDump, client: Client) -> Reply:
+    async def restore(self, dump: CheckedDump, client: DumpClient) -> Reply:
         """Write the dump into the log, chunk by chunk; the last entry makes it count."""
         if (refusal := authorize_again(client, Permission.RESTORE)) is not None:
             return refusal

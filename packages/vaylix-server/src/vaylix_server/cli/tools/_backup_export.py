@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_server.backups.continuous.recovery.restore import Restored
-    from vaylix_server.backups.continuous.undo.key_history import Change
+    from vaylix_server.backups.continuous.undo.key_history import KeyChange
     from vaylix_storage import Entry
 
 
@@ -240,7 +240,7 @@ def history_command(
         sys.exit(EXIT_CORRUPT)
 
 
-def _change_line(change: Change, *, has_value: bool) -> str:
+def _change_line(change: KeyChange, *, has_value: bool) -> str:
     time_ms, kind, entry, deletion = change
     line = f"{time_text(time_ms)} {kind}"
     if kind in {Kind.DELETED, Kind.CLEARED}:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _FORMER_NAMES_MAX: Final = 64
 
 
-class Removals:
+class MemberNames:
     """The names of the present members, and of the latest former ones."""
 
     def __init__(self, driver: DriverStatus) -> None:

@@ -53,7 +53,7 @@ class Kind(StrEnum):
     EVICTED = "evicted"
 
 
-class Change(NamedTuple):
+class KeyChange(NamedTuple):
     """An event at a time of the log, and the entry of the key after it."""
 
     time_ms: int
@@ -75,7 +75,7 @@ class KeyHistory:
         self._index = self._previous_index = -1
         self.damage: list[str] = []
 
-    def changes(self, database: Database, request: Request) -> Iterator[Change]:
+    def changes(self, database: Database, request: Request) -> Iterator[KeyChange]:
         """Yield the changes, the oldest first; raises StorageError and UnmetError."""
         # A single server can go back at a start, so each of its chains is a history of its own.
         parts = [database] if is_cluster(database.name) else map(database.only, database.chains)
@@ -113,7 +113,7 @@ class KeyHistory:
             default=None,
         )
 
-    def _replay(self, needed: Mapping[FileName, int]) -> Iterator[Change]:
+    def _replay(self, needed: Mapping[FileName, int]) -> Iterator[KeyChange]:
         base = next(iter(needed))
         on_read = progress_counter(self._progress, "reading the backup", sum(needed.values()))
         machine, batches = open_route(self._files, needed, on_read)
@@ -128,7 +128,7 @@ class KeyHistory:
                 yield from self._expiry(time_ms)
             entry = table.find(self._key, time_ms)
             if not is_gapless or entry != self._entry:
-                yield Change(time_ms, Kind.ABSENT if entry is None else Kind.PRESENT, entry)
+                yield KeyChange(time_ms, Kind.ABSENT if entry is None else Kind.PRESENT, entry)
             self._index, self._entry = base.last_index, entry
         for batch in itertools.chain(first, later):
             if batch.last_index <= self._index:
@@ -146,7 +146,7 @@ class KeyHistory:
                     if kind == Kind.DELETED and self._key in evicted_keys(batch):
                         kind = Kind.EVICTED
                     deletion = self._deletion(time_ms) if kind == Kind.DELETED else None
-                    yield Change(time_ms, kind, self._entry, deletion)
+                    yield KeyChange(time_ms, kind, self._entry, deletion)
                     self._written_ms = time_ms
 
     def _deletion(self, time_ms: int) -> Deletion | None:
@@ -160,9 +160,9 @@ class KeyHistory:
             found.append(own)
         return min((each for each in found if each.first_ms < time_ms), default=None)
 
-    def _expiry(self, time_ms: int) -> Iterator[Change]:
+    def _expiry(self, time_ms: int) -> Iterator[KeyChange]:
         if self._entry is not None and 0 < self._entry.expires_at_ms <= time_ms:
-            yield Change(self._entry.expires_at_ms, Kind.EXPIRED, None)
+            yield KeyChange(self._entry.expires_at_ms, Kind.EXPIRED, None)
             self._entry = None
 
 

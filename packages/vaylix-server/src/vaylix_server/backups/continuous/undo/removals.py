@@ -28,7 +28,7 @@ Removal: TypeAlias = "tuple[int, Entry, bool]"
 _HEADER: Final = Struct("<??QI")
 
 
-class Removals:
+class KeyRemovals:
     """A removal for each key, in the order of a dict. An iteration may pop keys, but add none."""
 
     def __init__(self) -> None:

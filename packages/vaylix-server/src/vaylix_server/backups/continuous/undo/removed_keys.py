@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from vaylix_protocol.consul_keys import META
 from vaylix_server.backups.continuous.recovery.restore import apply_batch, reclaim_after
 from vaylix_server.backups.continuous.undo.exported_keys import belongs_to_holder, entries
-from vaylix_server.backups.continuous.undo.removals import Removals
+from vaylix_server.backups.continuous.undo.removals import KeyRemovals
 from vaylix_server.state.evictions import is_eviction
 from vaylix_server.state.keyspace_payload import decode_payload, encode_items
 from vaylix_storage import AtomicResult, BatchKind, CommandFailure, Entry, Keyspace
@@ -62,11 +62,11 @@ class RemovedKeys:
     def __init__(self, prefix: bytes, since_ms: int) -> None:
         self._prefix, self._since_ms = prefix, since_ms
         self._keyspace, self._now_ms = Keyspace(), 0
-        self._removed = Removals()
+        self._removed = KeyRemovals()
         # The first removal of each key that was written again, without its value.
-        self._rewritten = Removals()
+        self._rewritten = KeyRemovals()
         # The removals of a command whose outcome is not known yet. A new table for each is slow.
-        self._pending = Removals()
+        self._pending = KeyRemovals()
         self._changed: list[bytes] = []
 
     def of(self, machine: StateMachine) -> Iterator[tuple[bytes, Removal]]:
@@ -93,7 +93,7 @@ class RemovedKeys:
             return
         if keyspace is not self._keyspace:
             # After a damaged file, the replay begins again.
-            self._keyspace, self._removed, self._rewritten = keyspace, Removals(), Removals()
+            self._keyspace, self._removed, self._rewritten = keyspace, KeyRemovals(), KeyRemovals()
         self._now_ms = now_ms
         if batch.kind != BatchKind.KEYSPACE or not (
             self._prefix in payload or _CLEAR.search(payload) or _COMMIT.search(payload)

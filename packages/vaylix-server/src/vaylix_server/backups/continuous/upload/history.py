@@ -16,7 +16,7 @@ from vaylix_server.backups.continuous.upload.retention import Survey
 
 if TYPE_CHECKING:
     from vaylix_server.backups.continuous.names import FileName
-    from vaylix_server.backups.continuous.upload.source import Position
+    from vaylix_server.backups.continuous.upload.source import LogPoint
     from vaylix_server.telemetry.problems import Problems
 
 
@@ -44,7 +44,7 @@ class StoredHistory:
         grown_at = self._grown_at[chain] if chain else max(self._grown_at.values(), default=now)
         return max(0, round(1000 * (now - grown_at)))
 
-    def note_survey(self, found: Survey, now: float, position: Position) -> None:
+    def note_survey(self, found: Survey, now: float, position: LogPoint) -> None:
         """Take a survey that has just ended, and report or resolve a loss."""
         ends = {(chain.last, chain.modified_ms) for chain in self.last_survey.chains.values()}
         self._grown_at = {

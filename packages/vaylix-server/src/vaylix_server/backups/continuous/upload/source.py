@@ -48,7 +48,7 @@ class Entries(NamedTuple):
         return max(0, self.groups[-1][-1].timestamp_ms - 1) if self.has_more else end_ms
 
 
-class Position(NamedTuple):
+class LogPoint(NamedTuple):
     """How far a node has applied its log. No entry up to `time_ms` follows `last_index`."""
 
     last_index: int
@@ -60,11 +60,11 @@ class Position(NamedTuple):
     has_keys: bool = False
 
 
-def position_of(machine: StateMachine, now_ms: int, wall_ms: int, *, is_current: bool) -> Position:
+def position_of(machine: StateMachine, now_ms: int, wall_ms: int, *, is_current: bool) -> LogPoint:
     """Return the position of a state; if it is current, no entry to come precedes `now_ms`."""
     header = BackupHeader(created_at_ms=wall_ms, source_sequence=machine.last_applied)
     revision = with_revision(header, machine.keyspace, now_ms).source_revision
-    return Position(
+    return LogPoint(
         machine.last_applied,
         max(machine.last_timestamp_ms, now_ms if is_current else 0, 1) - 1,
         is_current,
@@ -100,7 +100,7 @@ class NodeSource:
         node_id, cluster_id = self.identity()
         return key.database(cluster_id or node_id, is_cluster=bool(cluster_id))
 
-    def position(self) -> Position:
+    def position(self) -> LogPoint:
         """Return the present position."""
         now_ms = self.write_path.read_time_ms()
         position = position_of(self.machine, now_ms, wall_ms(), is_current=self.is_current())

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.backups.continuous.files import BackupFiles
     from vaylix_server.backups.continuous.upload.retention import Survey
-    from vaylix_server.backups.continuous.upload.source import Entries, NodeSource, Position
+    from vaylix_server.backups.continuous.upload.source import Entries, LogPoint, NodeSource
     from vaylix_server.backups.continuous.upload.store_calls import Runner
     from vaylix_server.state.ancestry import Ancestry
     from vaylix_server.state.restore_report import RestoreReport
@@ -388,7 +388,7 @@ class BackupWriter:
         return _Piece(file, sealed, entries.size_bytes, complete_at, entries.has_more)
 
     async def _seal(
-        self, chain: _Chain, file: FileName, entries: Entries, position: Position
+        self, chain: _Chain, file: FileName, entries: Entries, position: LogPoint
     ) -> Sequence[bytes]:
         next_ms = 0 if self._stopping.is_set() else round(2000 * self._period)
         previous_ms = chain.last_piece.uptime_ms if chain.last_piece else 0
