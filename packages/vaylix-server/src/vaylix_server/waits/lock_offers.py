@@ -84,10 +84,7 @@ class _Queue:
         return self.offer_count >= OPEN_AFTER_OFFERS and now >= self.opened_at + OPEN_AFTER_SECONDS
 
     def first(self, now: float) -> _Place | None:
-        for place in self.places.values():
-            if place.present_until > now:
-                return place
-        return None
+        return next((place for place in self.places.values() if place.present_until > now), None)
 
 
 class LockOffers:
