@@ -192,6 +192,14 @@ def test_example_certificates_fit_together(tmp_path):
         context.load_cert_chain(tmp_path / f"{name}.crt", tmp_path / f"{name}.key")
 
 
+@pytest.mark.parametrize("name", ["ca.crt", "server.crt", "server.key", "client.crt", "client.key"])
+def test_example_certificates_replace_no_file(tmp_path, name):
+    (tmp_path / name).write_text("in use")
+    result = CliRunner().invoke(main, ["example-certs", f"--out-dir={tmp_path}"])
+    assert (result.exit_code, f"{name} exists" in result.stderr) == (1, True)
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {name: "in use"}
+
+
 async def answer_like_redis(reader, writer):
     """Know PING, SET and GET."""
     stored = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import os
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Final
 
@@ -21,8 +22,12 @@ _DAYS: Final = 365
 def write_certificates(directory: Path, *, with_client: bool) -> None:
     """Write `ca.crt`, `server.crt` and `server.key`, and the same for a client.
 
-    The key of the CA is not kept, so nothing else can be signed.
+    The key of the CA is not kept, so nothing else can be signed. Raise `OSError`, also if one of
+    the files exists: it may be the only copy of a key.
     """
+    for file in ("ca.crt", "server.crt", "server.key", "client.crt", "client.key"):
+        if os.path.lexists(directory / file):
+            raise FileExistsError(f"{directory / file} exists; name another folder, or remove it")
     directory.mkdir(parents=True, exist_ok=True)
     authority_key = ec.generate_private_key(ec.SECP256R1())
     authority = _sign("Vaylix Bench CA", authority_key, authority_key, None)

@@ -136,7 +136,8 @@ def _run(workload: str, **given: Any) -> None:
 @click.option("--out-dir", type=LocalPath(Path), required=True)
 def _example_certs(out_dir: Path) -> None:
     """Write certificates for trying mutual TLS."""
-    write_certificates(out_dir, with_client=True)
+    with _exit_on_failure():
+        write_certificates(out_dir, with_client=True)
     plan = Plan(
         profile="example-certs", workload=Workload.PING, keyspace=1, value_size=0, seed_keys=0
     )
