@@ -488,6 +488,19 @@ def test_a_refused_login_on_the_local_socket_ends_a_pipe(tmp_path):
         assert not any(isinstance(command, Set) for command in server.received)
 
 
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize("login", ["auth ann wrong", "AUTH ann", '"auth"\tann wrong'])
+def test_after_a_refused_auth_a_pipe_runs_nothing_as_the_earlier_user(tmp_path, login, is_local):
+    lines = ["set a 1", login, "set b 1", "del --prefix a --yes", "multi", "set c 1", "exec"]
+    lines += ["ping", "auth vaylix vaylix", "set d 1"]
+    toy = ToyServer(socket_path=str(tmp_path / "server.sock") if is_local else None)
+    with toy_server_thread(toy) as server:
+        result = run("-q", "--url", server.url, stdin="\n".join(lines))
+    assert (result.exit_code, result.stdout.count("[SRV-007]")) == (0, 3)
+    assert result.stdout.endswith("PONG\nOK\nOK\n")
+    assert server.store.values.keys() == {b"a", b"d"}
+
+
 @pytest.mark.parametrize("at_prompt", [True, False])
 def test_a_refused_login_on_the_local_socket_ends_the_session_at_a_reconnect(tmp_path, at_prompt):
     def lines():

@@ -125,6 +125,11 @@ class ShellConnection:
         self.address = ""
         """Where the connection leads, or led."""
 
+    @property
+    def user(self) -> str | None:
+        """The user whose login the server has accepted last."""
+        return self._login[0] if self._has_logged_in and self._login else None
+
     def is_lost(self) -> bool:
         """Whether the connection has ended. Polls the socket."""
         self._link.poll()
@@ -249,10 +254,10 @@ class ShellConnection:
         if isinstance(command, Auth) and isinstance(reply, Ok):
             self._note_login((command.username, command.password), command)
         elif isinstance(command, AlterUserPassword) and isinstance(reply, Ok):
-            user, password = command.username, command.password
-            if self._has_logged_in and self._login is not None and self._login[0] == user:
+            login = (command.username, command.password)
+            if command.username == self.user:
                 # Further connections need the new password.
-                self._note_login((user, password), Auth(user, password))
+                self._note_login(login, Auth(*login))
         return reply
 
     def read_ahead(self, reads: Iterable[Command]) -> list[Reply]:
