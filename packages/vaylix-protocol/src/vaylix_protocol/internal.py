@@ -6,17 +6,18 @@ import io
 import shlex
 import sys
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from vaylix_protocol._escapes import escape_controls, listed_name, quote
 from vaylix_protocol._url_secrets import without_credentials
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 __all__ = [
     "EscapingCommand",
     "draw_progress",
+    "export_chunks",
     "filter_stderr",
     "join_lines",
     "listed_name",
@@ -26,6 +27,24 @@ __all__ = [
     "say",
     "shell_word",
 ]
+
+# Linux puts a write of this size into a pipe whole, or not at all.
+_PIPE_BYTES: Final = 4096
+
+
+def export_chunks(lines: Iterable[bytes]) -> Iterator[bytearray]:
+    """Yield JSON lines as chunks to write one by one. All but the last end within a line.
+
+    So an exporter that is killed leaves invalid JSON, which no reader takes for a whole export.
+    """
+    data = bytearray()
+    for line in lines:
+        data += line + b"\n"
+        while len(data) > _PIPE_BYTES:
+            is_line_end = b"\n" in data[_PIPE_BYTES - 1 : _PIPE_BYTES + 1]
+            yield (chunk := data[: _PIPE_BYTES - 2 if is_line_end else _PIPE_BYTES])
+            del data[: len(chunk)]
+    yield data
 
 
 def join_lines(*lines: str) -> str:

@@ -2,6 +2,7 @@
 
 import io
 import json
+import select
 import sys
 from types import SimpleNamespace
 
@@ -20,7 +21,7 @@ def test_a_dump_neither_writes_nor_inspects_a_class_for_each_entry(tmp_path, mon
         for number in range(100):
             store.set(b"%d" % number, bytes(200))
     writes = []
-    monkeypatch.setattr(click, "echo", writes.append)
+    monkeypatch.setattr(click, "echo", lambda text, **_: writes.append(text))
     monkeypatch.setattr(msgspec.structs, "fields", None)
     CliRunner().invoke(root_command(), f"storage dump --json --data-dir {tmp_path}/data")
     records = [json.loads(line) for text in writes for line in text.splitlines()]
@@ -34,6 +35,18 @@ def test_an_export_is_utf_8_in_another_locale(monkeypatch):
     entry = SimpleNamespace(value="é".encode(), kind=0, expires_at_ms=0)
     assert _backup_export._export([(b"k", entry, False)]) == 1
     assert output.getvalue() == '{"key":"k","value":"é"}\n'.encode()
+
+
+@pytest.mark.parametrize("value_bytes", [*range(1, 9), 42, 43, 4074, 4075, 4076, 9000])
+def test_only_the_last_write_of_an_export_ends_with_a_whole_line(monkeypatch, value_bytes):
+    writes = []
+    monkeypatch.setattr(click, "echo", lambda data, **_: writes.append(bytes(data)))
+    entry = SimpleNamespace(value=b"v" * value_bytes, kind=0, expires_at_ms=0)
+    count = 2 + 100_000 // (22 + value_bytes)
+    assert _backup_export._export([(b"k", entry, False)] * count) == count
+    assert b"".join(writes) == b'{"key":"k","value":"%s"}\n' % entry.value * count
+    assert max(map(len, writes)) <= select.PIPE_BUF
+    assert not any(each.endswith((b"}", b"\n")) for each in writes[:-1])
 
 
 def test_the_lines_before_an_error_are_printed(capsys):

@@ -9,9 +9,10 @@ from vaylix_client._transfer.entries import shown_key
 from vaylix_client.errors import configuration_error
 from vaylix_protocol.exports import encode_line
 from vaylix_protocol.grammar import escape_controls
+from vaylix_protocol.internal import export_chunks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from vaylix_client._transfer.server import Server
 
@@ -28,19 +29,25 @@ def export(
     total, began = 0, time.monotonic()
     local_ms, server_ms = time.time_ns() // 1_000_000, None
     is_terminal = out.isatty()
-    for keys in server.scan(prefix):
-        for item in server.read(keys):
-            if server_ms is None:
-                server_ms = server.now_ms - round((time.monotonic() - began) * 1000)
-            if item.value is None:
-                continue
-            try:
-                line = encode_line(item.key, item.value, item.kind, item.expires_at_ms)
-            except ValueError as error:
-                raise configuration_error(f"key {shown_key(item.key)}: {error}") from None
-            if is_terminal:
-                line = escape_controls(line.decode()).encode()
-            out.write(line + b"\n")
-            total += 1
-        advance(len(keys))
+
+    def lines() -> Iterator[bytes]:
+        nonlocal total, server_ms
+        for keys in server.scan(prefix):
+            for item in server.read(keys):
+                if server_ms is None:
+                    server_ms = server.now_ms - round((time.monotonic() - began) * 1000)
+                if item.value is None:
+                    continue
+                try:
+                    line = encode_line(item.key, item.value, item.kind, item.expires_at_ms)
+                except ValueError as error:
+                    raise configuration_error(f"key {shown_key(item.key)}: {error}") from None
+                yield escape_controls(line.decode()).encode() if is_terminal else line
+                total += 1
+            advance(len(keys))
+
+    for chunk in export_chunks(lines()):
+        out.write(chunk)
+        if not out.seekable():
+            out.flush()
     return total, server_ms or local_ms

@@ -40,7 +40,6 @@ _RDB: Final = (
     "an RDB file of Redis or Valkey needs a server; load it with `valkey-server --port 6390 "
     "--dir DIRECTORY --dbfilename FILE`, and import redis://127.0.0.1:6390"
 )
-_CHECK_THE_WRITER: Final = "check the command that wrote it"
 _TEMPORARY_REMEDY: Final = "free some space, or set TMPDIR to another directory"
 # JSON needs up to six characters for a byte.
 _LINE_CHARACTERS_MAX: Final = 6 * FRAME_BYTES_MAX
@@ -105,7 +104,7 @@ def open_file(
             superseded = (number for (number,) in database.execute(_SUPERSEDED))
         # An export shows that it is complete, but a failed command prints no lines, or `{}`.
         if not total and format_name in {"jsonl", "env", "json"}:
-            raise invalid_file(f"{source.name} has no keys; {_CHECK_THE_WRITER}")
+            raise invalid_file(f"{source.name} has no keys; {formats.CHECK_THE_WRITER}")
         source.count, source.entries = total, _last_of_each_key(read_again, superseded, source)
         yield source
 
@@ -155,7 +154,7 @@ def _read_document(stream: TextIO, format_name: str, prefix: bytes, source: Sour
     text = stream.read(env_file.CHARACTERS_MAX + 1 if format_name == "env" else -1)
     formats.check_text(text, 1)
     if not text or text.isspace():
-        raise FormatError(0, f"it is empty; {_CHECK_THE_WRITER}")
+        raise FormatError(0, f"it is empty; {formats.CHECK_THE_WRITER}")
     if format_name == "env":
         return list(env_file.read_env(text, prefix, source))
     if format_name == "json":

@@ -28,6 +28,7 @@ _EXPECTED: Final = {**FORMATS, ANY_EXPORT: "a dump of Vaylix, or an export of et
 _EXPECTED_LINE: Final = (
     'each line must be one object such as {"key": "a", "value": "1"}, as `jq -c` prints it'
 )
+CHECK_THE_WRITER: Final = "check the command that wrote it"
 _NO_TEXT: Final = re.compile("[\0\ud800-\udfff]")
 # Unix seconds and lifetimes are in 1970, so every such key would be left out as expired.
 _TIMES_OF_1970: Final = range(1, 10**10)
@@ -152,6 +153,8 @@ def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
         try:
             record = decode_line(text)
         except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
+            if number > 1 and not line.endswith("\n") and "truncated" in str(error):
+                raise FormatError(number, f"the line is incomplete; {CHECK_THE_WRITER}") from None
             check_text(line, number)
             # A line that has a field of JSON lines with a wrong type is in no other format.
             others = FORMATS if number == 1 and "`$." not in str(error) else ()

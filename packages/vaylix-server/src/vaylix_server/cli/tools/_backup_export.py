@@ -43,8 +43,8 @@ from vaylix_server.cli.tools._backup_source import (
 )
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
-    buffered_emit,
     emit,
+    emit_export,
     errors_reported,
     examples,
     parse_time,
@@ -174,14 +174,18 @@ def _note_existing(found: Iterator[tuple[bytes, int]]) -> None:
 def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
     """Print keys with their entries, or a note on those to leave out; return how many it prints."""
     count = 0
-    with buffered_emit() as write:
+
+    def lines() -> Iterator[bytes]:
+        nonlocal count
         for key, entry, is_left_out in found:
             if is_left_out:
                 note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
                 continue
             expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
-            write(encode_line(key, entry.value, entry.kind, expires_at_ms))
+            yield encode_line(key, entry.value, entry.kind, expires_at_ms)
             count += 1
+
+    emit_export(lines())
     return count
 
 
