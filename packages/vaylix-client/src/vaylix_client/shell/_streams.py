@@ -63,9 +63,9 @@ def shares_standard_error(stream: TextIO) -> bool:
 
 @contextmanager
 def whole_output(stream: TextIO) -> Iterator[None]:
-    """If the output is an empty file, sync what the block writes, or remove it after a failure.
+    """If the output is an empty file, make it private, and sync what the block writes.
 
-    Any other file may have further writers, and is left as it is.
+    A failure empties the file again. Any other file may have further writers, and is left as it is.
     """
     try:
         status = os.fstat(stream.fileno())
@@ -76,6 +76,10 @@ def whole_output(stream: TextIO) -> Iterator[None]:
         yield
         return
     with open(os.dup(stream.fileno()), "wb", buffering=0) as file:  # noqa: PTH123
+        if os.chmod in os.supports_fd:
+            # The file may belong to another user, or lie on a file system without modes.
+            with suppress(OSError):
+                os.chmod(file.fileno(), status.st_mode & stat.S_IRWXU)
         try:
             yield
             try:
