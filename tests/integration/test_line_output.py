@@ -86,8 +86,10 @@ def test_a_loop_over_the_plain_listing_deletes_no_other_key(client, sh):
     kept = {"config/mode", "cache/red\nconfig/mode"}
     client.mset(dict.fromkeys([*kept, r"cache/CORP\nancy"], ""))
     loop = 'while IFS= read -r key; do vaylix-client -- del "$key"; done'
-    sh(f"vaylix-client keys 'cache/*' | {loop}")
+    assert "need --output quoted" in sh(f"vaylix-client keys 'cache/*' | {loop}")[2]
     assert set(client.list_all()) == kept
+    client.set(r"other\n", "")
+    assert sh("vaylix-client keys 'other*'") == (0, "other\\n\n", "")
 
 
 def test_values_and_json_reach_a_pipe_unchanged(client, sh):

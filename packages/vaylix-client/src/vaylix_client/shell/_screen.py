@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 _PADDING: Final = re.compile(" +$", re.MULTILINE)
 _PARTS_PER_WRITE: Final = 4096
+_QUOTED_KEYS: Final = "warning: a quoted line is not the key itself; scripts need --output quoted"
 
 
 class Screen:
@@ -177,7 +178,11 @@ class Screen:
             if form(joined) == joined:
                 self._write_text(b"\n".join(page.keys).decode())
             else:
-                self._write_text("\n".join(form(key.decode()) for key in page.keys))
+                text = "\n".join(form(key.decode()) for key in page.keys)
+                self._write_text(text)
+                is_plain = not (self._is_terminal or self._output is OutputMode.QUOTED)
+                if is_plain and text.encode() != b"\n".join(page.keys):
+                    self.remark(_QUOTED_KEYS)
 
     def _listed(self, key: str) -> str:
         try:
