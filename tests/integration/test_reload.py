@@ -142,6 +142,20 @@ async def shell(node, password=SECRET):
     return await asyncio.to_thread(CliRunner().invoke, main, arguments)
 
 
+def test_the_shell_reloads_at_the_lowest_rate_limit(tmp_path):
+    (config := tmp_path / "vaylix.toml").write_text("requests-per-second = 1")
+    with ServerProcess(tmp_path / "data", f"--config={config}") as server:
+        url = "vaylix://vaylix:vaylix@{}:{}".format(*server.address)
+        # The refused request for the extensions neither hides its cause nor ends the session.
+        script = "ping\n" * 4 + "show clients\nread a\n" * 2
+        result = CliRunner().invoke(main, ["--url", url, "--quiet"], script)
+        assert (result.exit_code, "SRV-012" in result.output) == (0, True), result.output
+        assert "[TRN-" not in result.output
+        config.write_text("")
+        result = CliRunner().invoke(main, ["--url", url, "reload", "settings"])
+        assert "applied=requests-per-second" in result.stdout, result.output
+
+
 async def test_the_shell_reloads_all_members_and_fails_if_one_does(tmp_path):
     async with LocalCluster(tmp_path, disable_auth=False, password=SECRET) as cluster:
         leader, follower, third = nodes = await cluster.roles()

@@ -9,6 +9,7 @@ import asyncio
 import json
 import time
 from bisect import bisect_left
+from contextlib import suppress
 from dataclasses import dataclass, field
 from operator import attrgetter
 from sys import intern
@@ -205,13 +206,8 @@ async def _execute(node: AuditNode, command: SearchAudit) -> dict[str, str]:
     assert node.execute is not None
     call = call_of(command, text_entries)
     for seconds in _PAUSES_SECONDS:
-        try:
+        with suppress(RateLimitedError):
             return await node.execute(call)
-        except ClientError as error:
-            # A client also refuses an extension if the rate limit has refused its probe for them.
-            is_unlisted = error.code == ErrorCode.UNSUPPORTED_BY_TRANSPORT.code
-            if not (is_unlisted or isinstance(error, RateLimitedError)):
-                raise
         await asyncio.sleep(seconds)
     return await node.execute(call)
 

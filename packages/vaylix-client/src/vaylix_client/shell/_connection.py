@@ -48,6 +48,7 @@ from vaylix_protocol import (
     NotFound,
     Ok,
     Queued,
+    ReloadSettings,
     WhoAmI,
     refusals,
 )
@@ -283,9 +284,13 @@ class ShellConnection:
             # No line may show an older state than the line before it.
             self._ahead.clear()
             (outcome,) = self._link.exchange_all([call], None)
+        if isinstance(outcome, ServerError) and self._link.is_usable:
+            # The server has refused the HEALTH that precedes an extension; the session goes on.
+            outcome = ErrorReply(outcome.code, outcome.name, outcome.message)
         is_limited = isinstance(outcome, ErrorReply) and outcome.code == ErrorCode.RATE_LIMITED.code
-        if is_limited and self._has_read_ahead and not self._is_rate_limited:
-            # The script may stay within the limit if it sends one line at a time.
+        has_sent_more = self._has_read_ahead or isinstance(call.command, ReloadSettings)
+        if is_limited and has_sent_more and not self._is_rate_limited:
+            # The lines themselves may stay within the limit, without the shell's own requests.
             self._is_rate_limited = True
             self._ahead.clear()
             time.sleep(_RATE_LIMIT_PAUSE_SECONDS)
@@ -496,8 +501,8 @@ class ShellConnection:
     def _status_of_node(self) -> NodeStatus:
         health = self.exchange(Health())
         status = NodeStatus.of(health)
-        self._link.note_health(health)
         if isinstance(health, Entries):
+            self._link.note_health(health)
             self._link.is_checked = self._route.has_keys_of_all(self.address, status)
         self._watch(self._link, status)
         return status
