@@ -12,12 +12,12 @@ from vaylix_protocol._escapes import escape_controls, listed_name, quote
 from vaylix_protocol._url_secrets import without_credentials
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterator
 
 __all__ = [
     "EscapingCommand",
     "draw_progress",
-    "export_chunks",
+    "export_writer",
     "filter_stderr",
     "join_lines",
     "listed_name",
@@ -32,19 +32,23 @@ __all__ = [
 _PIPE_BYTES: Final = 4096
 
 
-def export_chunks(lines: Iterable[bytes]) -> Iterator[bytearray]:
-    """Yield JSON lines as chunks to write one by one. All but the last end within a line.
+@contextmanager
+def export_writer(write: Callable[[bytearray], object]) -> Iterator[Callable[[bytes], None]]:
+    """Yield the function that takes a line of JSON. Each `write` but the last ends within a line.
 
     So an exporter that is killed leaves invalid JSON, which no reader takes for a whole export.
     """
     data = bytearray()
-    for line in lines:
-        data += line + b"\n"
+
+    def add(line: bytes) -> None:
+        data.extend(line + b"\n")
         while len(data) > _PIPE_BYTES:
             is_line_end = b"\n" in data[_PIPE_BYTES - 1 : _PIPE_BYTES + 1]
-            yield (chunk := data[: _PIPE_BYTES - 2 if is_line_end else _PIPE_BYTES])
+            write(chunk := data[: _PIPE_BYTES - 2 if is_line_end else _PIPE_BYTES])
             del data[: len(chunk)]
-    yield data
+
+    yield add
+    write(data)
 
 
 def join_lines(*lines: str) -> str:

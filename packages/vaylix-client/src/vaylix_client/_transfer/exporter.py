@@ -9,10 +9,10 @@ from vaylix_client._transfer.entries import shown_key
 from vaylix_client.errors import configuration_error
 from vaylix_protocol.exports import encode_line
 from vaylix_protocol.grammar import escape_controls
-from vaylix_protocol.internal import export_chunks
+from vaylix_protocol.internal import export_writer
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from vaylix_client._transfer.server import Server
 
@@ -30,8 +30,12 @@ def export(
     local_ms, server_ms = time.time_ns() // 1_000_000, None
     is_terminal = out.isatty()
 
-    def lines() -> Iterator[bytes]:
-        nonlocal total, server_ms
+    def write_chunk(chunk: bytearray) -> None:
+        out.write(chunk)
+        if not out.seekable():
+            out.flush()
+
+    with export_writer(write_chunk) as write:
         for keys in server.scan(prefix):
             for item in server.read(keys):
                 if server_ms is None:
@@ -42,12 +46,7 @@ def export(
                     line = encode_line(item.key, item.value, item.kind, item.expires_at_ms)
                 except ValueError as error:
                     raise configuration_error(f"key {shown_key(item.key)}: {error}") from None
-                yield escape_controls(line.decode()).encode() if is_terminal else line
+                write(escape_controls(line.decode()).encode() if is_terminal else line)
                 total += 1
             advance(len(keys))
-
-    for chunk in export_chunks(lines()):
-        out.write(chunk)
-        if not out.seekable():
-            out.flush()
     return total, server_ms or local_ms

@@ -12,6 +12,7 @@ import msgspec
 
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import encode_line, value_field
+from vaylix_protocol.internal import export_writer, join_lines
 from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.recovery.choice import choose
 from vaylix_server.backups.continuous.recovery.request import Request
@@ -44,11 +45,11 @@ from vaylix_server.cli.tools._backup_source import (
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
     emit,
-    emit_export,
     errors_reported,
     examples,
     parse_time,
     progress,
+    write_escaped,
 )
 
 if TYPE_CHECKING:
@@ -174,18 +175,15 @@ def _note_existing(found: Iterator[tuple[bytes, int]]) -> None:
 def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
     """Print keys with their entries, or a note on those to leave out; return how many it prints."""
     count = 0
-
-    def lines() -> Iterator[bytes]:
-        nonlocal count
+    with export_writer(write_escaped) as write:
         for key, entry, is_left_out in found:
             if is_left_out:
                 note(f"left out {os.fsdecode(key)}, which belongs to a lock; see --with-holders")
                 continue
             expires_at_ms = min(entry.expires_at_ms, _IMPORTED_EXPIRY_MAX)
-            yield encode_line(key, entry.value, entry.kind, expires_at_ms)
+            line = encode_line(key, entry.value, entry.kind, expires_at_ms)
+            write(join_lines(line.decode()).encode())
             count += 1
-
-    emit_export(lines())
     return count
 
 
