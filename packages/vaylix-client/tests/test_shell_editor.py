@@ -25,7 +25,7 @@ from vaylix_client.shell._history import (
     data_directory,
     decode_history,
     encode_history,
-    write_private,
+    save_history,
 )
 from vaylix_client.shell._input import InputInterruptedError
 from vaylix_client.shell._loop import run_shell
@@ -234,8 +234,8 @@ def test_private_files_replace_and_are_private(tmp_path: Path) -> None:
     file = tmp_path / "f"
     file.write_text("old")
     file.chmod(0o644)
-    write_private(file, "new")
-    assert file.read_text() == "new"
+    save_history(file, ["new"])
+    assert file.read_text() == "#V2\nnew\n"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert list(tmp_path.iterdir()) == [file]
 

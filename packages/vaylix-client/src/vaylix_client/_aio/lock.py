@@ -17,8 +17,6 @@ from vaylix_client._locks.lock_base import LockBase
 from vaylix_client._locks.lock_steps import Acquisition, abandon, change_value, release, renew
 
 if TYPE_CHECKING:
-    from types import TracebackType
-
     from vaylix_client._base.arguments import Value
     from vaylix_client._locks.lease import Lease
 
@@ -122,12 +120,7 @@ class Lock(LockBase[Callable[[Steps[None]], Coroutine[None, None, None]], LockKe
         self._acquired().encloses_caller = block.encloses_caller
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, _type: object, exc: BaseException | None, _traceback: object) -> None:
         lease = self._acquired()
         was_released, lease.is_ended = lease.is_ended, True
         lease.encloses_caller = None

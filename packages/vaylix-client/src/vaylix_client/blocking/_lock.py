@@ -18,8 +18,6 @@ from vaylix_client.blocking._lock_keeper import LockKeeper, current_caller
 from vaylix_client.blocking._semaphore import Waiter
 
 if TYPE_CHECKING:
-    from types import TracebackType
-
     from vaylix_client._base.arguments import Value
     from vaylix_client._locks.lease import Lease
 
@@ -126,12 +124,7 @@ class Lock(LockBase[Callable[[Steps[None]], None], LockKeeper]):
     def __enter__(self) -> Self:
         return self._acquire(nesting.Block().encloses_caller)
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, _type: object, exc: BaseException | None, _traceback: object) -> None:
         lease = self._acquired()
         was_released, lease.is_ended = lease.is_ended, True
         lease.encloses_caller = None

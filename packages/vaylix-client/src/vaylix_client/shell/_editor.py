@@ -18,12 +18,7 @@ from prompt_toolkit.styles import Style
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ConfigurationError
 from vaylix_client.internal.history import holds_secret
-from vaylix_client.shell._history import (
-    decode_history,
-    default_history_file,
-    encode_history,
-    write_private,
-)
+from vaylix_client.shell._history import decode_history, default_history_file, save_history
 from vaylix_client.shell._input import (
     NOT_TEXT,
     InputInterruptedError,
@@ -122,7 +117,7 @@ class Editor:
             for line in decode_history(file.read_bytes() if file.exists() else b""):
                 self._history.append_string(line)
             # Passwords that an older version kept go, and a full disk is noticed now.
-            write_private(file, encode_history(self._history.get_strings()))
+            save_history(file, self._history.get_strings())
         except (ConfigurationError, OSError) as error:
             self._history_file = None
             why = describe_os_error(error) if isinstance(error, OSError) else error.message
@@ -180,7 +175,7 @@ class Editor:
         """Save the history, if the disk has space for it."""
         if self._history_file is not None:
             with suppress(OSError):
-                write_private(self._history_file, encode_history(self._history.get_strings()))
+                save_history(self._history_file, self._history.get_strings())
 
 
 def _phrase(line: str) -> str:

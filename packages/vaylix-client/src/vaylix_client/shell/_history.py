@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 import sys
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -42,10 +43,7 @@ def data_directory(platform: str, environment: Mapping[str, str]) -> Path:
 
 def encode_history(lines: Iterable[str]) -> str:
     """Return the text of a history file: the last 100 lines, without repetitions in a row."""
-    kept: list[str] = []
-    for line in lines:
-        if not kept or kept[-1] != line:
-            kept.append(line)
+    kept = [line for line, _ in groupby(lines)]
     escaped = (line.replace("\\", "\\\\").replace("\n", "\\n") for line in kept[-LINES_MAX:])
     return "".join(f"{line}\n" for line in (_HEADER, *escaped))
 
@@ -59,13 +57,13 @@ def decode_history(data: bytes) -> list[str]:
     return [_unescaped(line) for line in lines if line][-LINES_MAX:]
 
 
-def write_private(path: Path, text: str) -> None:
+def save_history(path: Path, lines: Iterable[str]) -> None:
     """Replace the file in one step, readable by its owner only, since lines contain values.
 
     Lone surrogates, which some terminals send, become question marks.
     """
     with replacing(path) as file:
-        file.write(text.encode(errors="replace"))
+        file.write(encode_history(lines).encode(errors="replace"))
 
 
 def default_history_file() -> Path:

@@ -15,7 +15,7 @@ from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ClientError, unusable_file
 from vaylix_client.flags import LocalPath, tls_flags
 from vaylix_client.shell._connection import underlying_error
-from vaylix_client.shell._exit_codes import exit_code_of
+from vaylix_client.shell._exit_codes import REFUSED, exit_code_of
 from vaylix_client.shell._fence import fence_of
 from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
 from vaylix_client.shell._input import GivenInput, PipedInput
@@ -51,7 +51,6 @@ if TYPE_CHECKING:
     from vaylix_client.shell._input import LineInput
 
 
-_FAILURE = 1
 # The exit code that shells report for a process ended by SIGINT.
 _INTERRUPTED = 130
 _EPILOG = """\b
@@ -301,4 +300,4 @@ def _report(error: ClientError, work: _Work) -> int:
         say(str(underlying_error(error)), *notes_of(error))
         return exit_code_of(underlying_error(error))
     say(str(error), *notes_of(error))
-    return _FAILURE
+    return REFUSED

@@ -16,9 +16,8 @@ from vaylix_client.shell._reports import member_addresses, server_addresses
 from vaylix_protocol import ErrorCode, ErrorReply, Health, ReloadSettings, ShowCluster
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
-    from vaylix_client._base.settings import Settings
     from vaylix_client.shell._connection import ShellConnection
     from vaylix_protocol import Command, Reply
 
@@ -34,9 +33,9 @@ class _Topology(NamedTuple):
 class OtherNodes:
     """The other nodes of one session."""
 
-    def __init__(self, connection: ShellConnection, settings: Callable[[], Settings]) -> None:
+    def __init__(self, connection: ShellConnection) -> None:
         self._connection = connection
-        self._settings = settings
+        self._settings = connection.client_settings
         # By address. A server is asked once, since each request counts against the rate limit.
         self._topologies: dict[str, _Topology] = {}
 

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, TextIO
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._base.platform import sync_file
 from vaylix_client.errors import ClientError
+from vaylix_client.shell._exit_codes import REFUSED
 from vaylix_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-_FAILURE = 1
 # The exit code that shells report for a process ended by SIGPIPE.
 _CLOSED_PIPE = 141
 
@@ -27,7 +27,7 @@ _CLOSED_PIPE = 141
 class StreamError(ClientError):
     """A standard stream cannot be used (CLI-003)."""
 
-    exit_code = _FAILURE
+    exit_code = REFUSED
     is_quiet = False
 
 
