@@ -22,9 +22,9 @@ from vaylix_client.shell._editor import Editor, KeywordCompleter, PhraseLexer
 from vaylix_client.shell._flags import Flags, shell_settings
 from vaylix_client.shell._history import (
     LINES_MAX,
-    data_directory,
     decode_history,
     encode_history,
+    history_path,
     save_history,
 )
 from vaylix_client.shell._input import InputInterruptedError
@@ -242,14 +242,14 @@ def test_private_files_replace_and_are_private(tmp_path: Path) -> None:
 
 def test_the_data_directory_of_each_platform() -> None:
     home = {"HOME": "/home/u"}
-    assert str(data_directory("linux", home)) == "/home/u/.local/share/vaylix"
-    assert str(data_directory("linux", {"XDG_DATA_HOME": "/x", **home})) == "/x/vaylix"
-    assert str(data_directory("linux", {"XDG_DATA_HOME": "rel", **home})).startswith("/home/u")
+    assert str(history_path("linux", home).parent) == "/home/u/.local/share/vaylix"
+    assert str(history_path("linux", {"XDG_DATA_HOME": "/x", **home}).parent) == "/x/vaylix"
+    assert str(history_path("linux", {"XDG_DATA_HOME": "rel", **home}).parent).startswith("/home/u")
     darwin = "/home/u/Library/Application Support/dev.vaylix.vaylix"
-    assert str(data_directory("darwin", home)) == darwin
-    assert data_directory("win32", {"APPDATA": "A"}).parts == ("A", "vaylix", "vaylix", "data")
+    assert str(history_path("darwin", home).parent) == darwin
+    assert history_path("win32", {"APPDATA": "A"}).parent.parts == ("A", "vaylix", "vaylix", "data")
     with pytest.raises(ConfigurationError) as caught:
-        data_directory(sys.platform, {})
+        history_path(sys.platform, {})
     assert caught.value.code == "CLI-005"
 
 

@@ -252,12 +252,10 @@ class ShellConnection:
         that was lost, from the error that tells what is known of the command.
         """
         reply = self._exchange(command)
-        if isinstance(command, Auth) and isinstance(reply, Ok):
-            self._note_login((command.username, command.password), command)
-        elif isinstance(command, AlterUserPassword) and isinstance(reply, Ok):
+        if isinstance(command, Auth | AlterUserPassword) and isinstance(reply, Ok):
             login = (command.username, command.password)
-            if command.username == self.user:
-                # Further connections need the new password.
+            if isinstance(command, Auth) or command.username == self.user:
+                # Further connections need this login, or the new password.
                 self._note_login(login, Auth(*login))
         return reply
 

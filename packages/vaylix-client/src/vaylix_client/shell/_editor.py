@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -18,7 +20,7 @@ from prompt_toolkit.styles import Style
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ConfigurationError
 from vaylix_client.internal.history import holds_secret
-from vaylix_client.shell._history import decode_history, default_history_file, save_history
+from vaylix_client.shell._history import decode_history, history_path, save_history
 from vaylix_client.shell._input import (
     NOT_TEXT,
     InputInterruptedError,
@@ -112,7 +114,7 @@ class Editor:
     def start(self) -> str | None:
         """Load the history. Return why none is kept, if that is so."""
         try:
-            file = self._history_file = self._history_file or default_history_file()
+            file = self._history_file = self._history_file or history_path(sys.platform, os.environ)
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             for line in decode_history(file.read_bytes() if file.exists() else b""):
                 self._history.append_string(line)

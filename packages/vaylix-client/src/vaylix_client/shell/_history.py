@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
-import sys
 from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -22,8 +20,8 @@ LINES_MAX: Final = 100
 _HEADER: Final = "#V2"
 
 
-def data_directory(platform: str, environment: Mapping[str, str]) -> Path:
-    """Return the data directory of this user. Raise `ConfigurationError` (CLI-005)."""
+def history_path(platform: str, environment: Mapping[str, str]) -> Path:
+    """Return where this user's history is kept. Raise `ConfigurationError` (CLI-005)."""
     if platform == "win32":
         base, tail = environment.get("APPDATA"), Path("vaylix", "vaylix", "data")
     elif platform == "darwin":
@@ -38,7 +36,7 @@ def data_directory(platform: str, environment: Mapping[str, str]) -> Path:
             ErrorCode.CLIENT_DIRECTORIES_UNAVAILABLE,
             ErrorCode.CLIENT_DIRECTORIES_UNAVAILABLE.message(),
         )
-    return Path(base) / tail
+    return Path(base) / tail / "history.txt"
 
 
 def encode_history(lines: Iterable[str]) -> str:
@@ -64,11 +62,6 @@ def save_history(path: Path, lines: Iterable[str]) -> None:
     """
     with replacing(path) as file:
         file.write(encode_history(lines).encode(errors="replace"))
-
-
-def default_history_file() -> Path:
-    """Return where this user's history is kept."""
-    return data_directory(sys.platform, os.environ) / "history.txt"
 
 
 def _unescaped(line: str) -> str:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import signal
+import sys
 from contextlib import ExitStack, contextmanager
 from threading import current_thread, main_thread
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING
 
 from vaylix_client._base.platform import TERMINATION_SIGNALS
 
@@ -20,12 +21,9 @@ def exit_on_termination() -> Iterator[None]:
         for number in TERMINATION_SIGNALS:
             # Only the main thread can handle signals.
             if signal.getsignal(number) is signal.SIG_DFL and current_thread() is main_thread():
-                stack.callback(signal.signal, number, signal.signal(number, _exit))
+                before = signal.signal(number, lambda caught, _: sys.exit(128 + caught))
+                stack.callback(signal.signal, number, before)
         yield
-
-
-def _exit(number: int, _frame: object) -> NoReturn:
-    raise SystemExit(128 + number)
 
 
 @contextmanager
