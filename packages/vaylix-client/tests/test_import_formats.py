@@ -215,7 +215,7 @@ def test_the_byte_order_marks_of_joined_files_are_no_part_of_a_key(run, toy, nam
 
 GOOD = b'{"key": "a", "value": "1"}\n\n'
 BAD_FILES = {
-    "cut.jsonl": (GOOD + b'{"key": "b", "val', "line 3: Input data was truncated"),
+    "cut.jsonl": (GOOD + b'{"key": "b", "val', "line 3: the line is incomplete"),
     "number.jsonl": (GOOD + b'{"key": "b", "value": 1}', "line 3: Expected `str"),
     "unknown.jsonl": (GOOD + b'{"key": "b", "value": "", "ttl": 5}', "unknown field `ttl`"),
     "no value.jsonl": (GOOD + b'{"key": "b"}', "line 3: key 'b': an entry needs either"),

@@ -79,7 +79,7 @@ def whole_output(stream: TextIO) -> Iterator[None]:
         if os.chmod in os.supports_fd:
             # The file may belong to another user, or lie on a file system without modes.
             with suppress(OSError):
-                os.chmod(file.fileno(), status.st_mode & stat.S_IRWXU)  # noqa: PTH101
+                os.chmod(file.fileno(), stat.S_IRUSR | stat.S_IWUSR)  # noqa: PTH101
         try:
             yield
             try:
