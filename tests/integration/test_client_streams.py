@@ -255,3 +255,49 @@ async def test_watches_poll_without_a_history_and_stream_once_there_is_one(kind,
                         await writer.mset({f"n{n}": "" for n in range(start, start + 250)})
                 while len(await state) < 10_251:
                     state = following(watch)
+
+
+@both
+async def test_a_watch_outlasts_the_change_of_its_own_password_only_with_auth(kind, tmp_path):
+    with ServerProcess(tmp_path / "data") as server:
+        async with opened(kind, url_at(server)) as client:
+            watch = client.watch("k")
+            await following(watch)
+            state = following(watch)
+            await call(client.alter_user, "vaylix", "the second password 2")
+            # The server ends the stream meanwhile.
+            await asyncio.sleep(0.1)
+            await call(client.auth, "vaylix", "the second password 2")
+            await call(client.set, "k", "v")
+            assert (await state).value == b"v"
+            state = following(watch)
+            await call(client.alter_user, "vaylix", "the third password 3")
+            with pytest.raises(errors.AuthenticationError):
+                await state
+
+
+async def test_a_change_wakes_only_its_own_watch_at_a_server_without_a_history(tmp_path):
+    with ServerProcess(tmp_path / "data", "--watch-history-bytes=0") as server:
+        async with await connect(url_at(server)) as client:
+            woken = set()
+
+            async def watch(key):
+                async for _ in client.watch(key):
+                    woken.add(key)
+
+            async def has_all():
+                return len(woken) == 100
+
+            async def requests():
+                return int((await client.metrics())["vaylix.server.request.count"])
+
+            tasks = [asyncio.create_task(watch(f"k{number}")) for number in range(100)]
+            await until(has_all)
+            before = await requests()
+            for number in range(200):
+                await client.set(f"k{number % 10}", str(number))
+            # A SET, a READ and a WAIT for each change, with room for renewals.
+            assert await requests() - before < 200 * 4
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)

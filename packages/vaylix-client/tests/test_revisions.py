@@ -207,6 +207,17 @@ async def test_a_server_gets_none_of_the_commands_until_it_lists_them(kind):
 
 
 @kinds
+@pytest.mark.parametrize(("key", "is_found"), [("k", True), ("absent", False)])
+async def test_a_transaction_of_one_fractional_expire_needs_no_atomic(kind, key, is_found):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        server.replies[Health] = Entries(((b"extensions", b"show_clients"),))
+        await call(client.set, "k", "v")
+        tx = client.transaction()
+        tx.expire(key, 50.5)
+        assert await commit(tx) == [is_found]
+
+
+@kinds
 async def test_a_server_that_does_not_answer_health_is_not_said_to_lack_them(kind):
     async with ToyServer() as server, opened(kind, server.url) as client:
         server.replies[Health] = error_reply(ErrorCode.RATE_LIMITED)

@@ -37,8 +37,10 @@ class SharedStream:
         self._execute = execute
         # Of the latest streams in a row.
         self.failures = 0
+        # Whether a stream has delivered parts, and none has failed since.
+        self.is_served = False
         # None before the task has begun one, and while it backs off.
-        self.stream: Stream | None = None
+        self._stream: Stream | None = None
         # With the future of the latest pull. An error is its result, so none goes unretrieved.
         self._feeds: dict[Feed, asyncio.Future[ClientError | None]] = {}
         self._task: asyncio.Task[None] | None = None
@@ -47,7 +49,7 @@ class SharedStream:
     async def pull(self, feed: Feed) -> None:
         """Carry out a `Pull`."""
         future = self._feeds[feed] = asyncio.get_running_loop().create_future()
-        if feed.stream is None or feed.stream is not self.stream:
+        if feed.stream is None or feed.stream is not self._stream:
             self._renew()
         if (error := await future) is not None:
             raise copy(error) from error.__cause__
@@ -66,7 +68,7 @@ class SharedStream:
     def _renew(self) -> None:
         self._is_due = True
         if self._task is not None and not self._task.done():
-            if self.stream is None or self.stream.would_start_over:
+            if self._stream is None or self._stream.would_start_over:
                 return
             self._task.cancel()
             self._end_stream()
@@ -79,9 +81,9 @@ class SharedStream:
             except ClientError as error:
                 self.failures = self.failures + 1 if is_transient(error) else 0
                 is_excess = isinstance(error, QuotaExceededError | InvalidCallError)
-                if is_excess and not self.failures and self.stream and self.stream.feeds:
-                    self.stream.feeds[-1].refuse(error)
-                    self._wake(self.stream.feeds[-1], None)
+                if is_excess and not self.failures and self._stream and self._stream.feeds:
+                    self._stream.feeds[-1].refuse(error)
+                    self._wake(self._stream.feeds[-1], None)
                     continue
                 self._fail(error)
                 if not self.failures:
@@ -90,10 +92,10 @@ class SharedStream:
 
     async def _read_stream(self) -> None:
         feeds = [feed for feed in self._feeds if not feed.is_full and feed.refusal is None]
-        stream = self.stream = Stream(feeds)
+        stream = self._stream = Stream(feeds)
         self._is_due = False
         while parts := await self._execute(stream.call):
-            self.failures = 0
+            self.failures, self.is_served = 0, True
             stream.receive(parts)
             for feed in feeds:
                 self._is_due |= feed.stream is not stream
@@ -104,11 +106,12 @@ class SharedStream:
         self._end_stream()
 
     def _end_stream(self) -> None:
-        stream, self.stream = self.stream, None
+        stream, self._stream = self._stream, None
         if stream is not None:
             stream.end()
 
     def _fail(self, error: ClientError) -> None:
+        self.is_served = False
         self._end_stream()
         for feed in self._feeds:
             self._wake(feed, error)
