@@ -258,18 +258,24 @@ async def test_watches_poll_without_a_history_and_stream_once_there_is_one(kind,
 
 
 @both
-async def test_a_watch_outlasts_the_change_of_its_own_password_only_with_auth(kind, tmp_path):
+async def test_a_watch_outlasts_a_change_of_its_password_only_with_auth(
+    kind, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(watches, "_AUTH_SECONDS", 3)
     with ServerProcess(tmp_path / "data") as server:
         async with opened(kind, url_at(server)) as client:
             watch = client.watch("k")
             await following(watch)
+            with pytest.raises(errors.WatchTimeoutError):
+                await call(watch.next, 0.3)
             state = following(watch)
             await call(client.alter_user, "vaylix", "the second password 2")
             # The server ends the stream meanwhile.
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.3)
             await call(client.auth, "vaylix", "the second password 2")
             await call(client.set, "k", "v")
             assert (await state).value == b"v"
+            monkeypatch.setattr(watches, "_AUTH_SECONDS", 0)
             state = following(watch)
             await call(client.alter_user, "vaylix", "the third password 3")
             with pytest.raises(errors.AuthenticationError):

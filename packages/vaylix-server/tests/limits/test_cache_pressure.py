@@ -87,7 +87,7 @@ async def test_all_caches_shrink_by_a_step_and_grow_again_when_memory_is_free(tm
 
 async def test_a_node_whose_last_cache_is_removed_holds_no_other_back(tmp_path, process):
     async with serve_full_caches(tmp_path, process) as (server, client):
-        process.base, process.factor = 808_000, 1
+        process.base = 912_000
         await until_keys(client, lambda count: count < 106)
         await Configured(server.server).reload(memory_quotas=Settings().memory_quotas)
         await until_caches_keep_all(server, client)
