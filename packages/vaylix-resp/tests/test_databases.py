@@ -287,14 +287,10 @@ def test_the_work_of_mapping_one_command_has_a_bound():
             with_stored_keys(1, [b"DEL", *[key] * (count_max + 1)])
 
 
-async def test_an_upgrade_warns_once_of_keys_whose_names_change(tmp_path, monkeypatch):
+async def test_an_older_key_with_the_prefix_of_a_database_belongs_to_it(tmp_path, monkeypatch):
     with monkeypatch.context() as earlier:
         earlier.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 5)
         async with serve_resp(tmp_path) as server:
-            names = ("@db1/x", "@db15/y", "@db16/z", "a␛")
-            await (await server.memory.login()).ask_all([vtp.Set(n.encode(), b"v") for n in names])
-    for is_upgrade in (True, False):
-        async with serve_resp(tmp_path) as server:
-            for text in ("@db15/: 2.", "SELECT 1 and GET x", "U+241B: 1."):
-                assert (text in server.memory.output.getvalue()) is is_upgrade
-            assert await (await server.login()).ask_all("SELECT 1", "GET x") == ["OK", b"v"]
+            await (await server.memory.login()).ask(vtp.Set(b"@db1/x", b"v"))
+    async with serve_resp(tmp_path) as server:
+        assert await (await server.login()).ask_all("SELECT 1", "GET x") == ["OK", b"v"]

@@ -18,7 +18,6 @@ from vaylix_server.app.backend_marker import (
 )
 from vaylix_server.app.backend_opening import open_backend
 from vaylix_server.app.engine_marker import adopt_engine, refuse_shared_directory
-from vaylix_server.app.upgrade_notes import upgrade_notes
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.cluster.members.secret import with_secret
@@ -174,7 +173,6 @@ class DirectoryRecovery:
         try:
             machine = rebuild(storage)
             self._adopt_engine(store)
-            self._note_upgrade(machine)
             current = storage.snapshots.current
             snapshot_index = 0 if current is None else current.index
             self.metrics.entries_replayed = machine.last_applied - snapshot_index
@@ -223,7 +221,6 @@ class DirectoryRecovery:
             # Before clients come: the snapshot may have old passwords and rights.
             replay(storage, machine, storage.group_log.hard_state.commit)
             self._adopt_engine(None)
-            self._note_upgrade(machine)
             if stored is not None:
                 own = with_secret(stored, machine, storage)
         except (StorageError, OSError) as error:
@@ -240,10 +237,6 @@ class DirectoryRecovery:
     def _start_facts(self, started: float) -> StartFacts:
         recovery_ms = round((time.perf_counter() - started) * 1000)
         return StartFacts(recovery_ms=recovery_ms, is_durable=self.backend.is_durable)
-
-    def _note_upgrade(self, machine: StateMachine) -> None:
-        for note in upgrade_notes(self.settings, machine):
-            self.log.warning("server.startup", note)
 
     def _adopt_engine(self, store: EngineStore | None) -> None:
         directory = self.settings.data_dir
