@@ -25,9 +25,7 @@ def settings_for(url, **others):
     )
 
 
-async def test_only_a_server_with_its_own_password_serves_beside_unreadable_users(
-    postgres, tmp_path
-):
+async def test_no_server_serves_beside_unreadable_users(postgres, tmp_path):
     url = postgres.new_database()
     unshared = settings_for(url.replace("user=vaylix", "user=unshared"))
     async with serve_in_memory(tmp_path / "owner", settings_for(url)):
@@ -39,13 +37,8 @@ async def test_only_a_server_with_its_own_password_serves_beside_unreadable_user
     sharing = settings_for(url, share_users=True, password="shared secret 123")
     async with serve_in_memory(tmp_path / "owner", sharing):
         pass
-    async with serve_in_memory(
-        tmp_path / "own", replace(unshared, password="own secret 123")
-    ) as own:
-        assert await (await own.login()).ask(GET) == vtp.Value(b"1")
-        assert "ON vaylix_shared TO unshared" in own.output.getvalue()
-    with pytest.raises(StartupError, match="has the default password") as refused:
-        async with serve_in_memory(tmp_path / "unshared", unshared):
+    with pytest.raises(StartupError, match="ON vaylix_shared TO unshared") as refused:
+        async with serve_in_memory(tmp_path / "own", replace(unshared, password="own secret 123")):
             pass
     postgres.execute(refused.value.remedy.split("`")[1], url=url)
     async with serve_in_memory(tmp_path / "unshared", unshared) as server:

@@ -292,21 +292,15 @@ async def test_the_row_is_created_whatever_content_a_store_gives_revision_0(serv
 HIDDEN = SharedRow(missing_grant="GRANT it")
 
 
-async def test_the_default_password_does_not_open_keys_whose_users_are_unreadable(serve, engine):
+@pytest.mark.parametrize("password", ["vaylix", "own secret 123"])
+async def test_own_users_do_not_open_keys_whose_users_are_unreadable(serve, engine, password):
     engine.shared_row, engine.read_shared = HIDDEN, lambda _: asyncio.sleep(0, engine.shared_row)
-    with pytest.raises(StartupError, match="has the default password; run `GRANT it`"):
-        async with serve("a", share_users=False, password="vaylix"):
+    with pytest.raises(StartupError, match="may not read; run `GRANT it`"):
+        async with serve("a", share_users=False, password=password):
             pass
     engine.shared_row = SharedRow()
-    async with serve("a", share_users=False, password="vaylix") as server:
-        client = await server.login()
+    async with serve("a", share_users=False, password=password) as server:
+        client = await server.login(password=password)
         engine.shared_row = HIDDEN
         assert "GRANT it" in (await client.ask(GET)).message
-        assert await log_in(server, "vaylix", "vaylix") == "SRV-003"
-
-
-async def test_a_server_with_its_own_password_warns_of_unreadable_users_once(serve, engine):
-    engine.shared_row, engine.read_shared = HIDDEN, lambda _: asyncio.sleep(0, HIDDEN)
-    async with serve("a", share_users=False) as server:
-        await change(server, SET, SET)
-        assert server.output.getvalue().count("admits its own users; run `GRANT it`") == 1
+        assert await log_in(server, "vaylix", password) == "SRV-003"

@@ -1,8 +1,8 @@
 """Follows and changes the row of a data engine that holds users and cluster maintenance.
 
 - `--share-users` creates the row from the users of this server. Every server follows an existing
-  row, so a forgotten flag does not open the keys to the default password. For the same reason a
-  server with that password refuses clients if its role may not read the row.
+  row, so a forgotten flag does not open the keys to the default password or a dropped user. For
+  the same reason a server refuses clients if its role may not read the row.
 - Each query for keys also reads the row's revision. A request that is sent after the OK of a
   change is therefore checked against it on every server, without clocks. Logins rely on polling.
 - A change is a compare-and-swap of the row.
@@ -80,20 +80,14 @@ class SharedUsers:
         self.has_row = asyncio.Event()
         # The configured credentials in the server's own log, when they were last reconciled.
         self._reconciled: tuple[ReconcileAdmin, ...] | None = None
-        self._missing_grant = ""
-        # It is decided once, so that a client with the default password cannot change the outcome.
-        self._has_default_password: bool | None = None
+        # Whether the row exists, but this server may not read it.
+        self.is_locked_out = False
         self._changing = asyncio.Lock()
 
     @property
     def is_on(self) -> bool:
         """Whether the row decides on users and cluster maintenance, even if it is not read yet."""
         return self.revision > 0 or self._settings.share_users or self._recorded is not None
-
-    @property
-    def is_locked_out(self) -> bool:
-        """Whether the row exists, but this server may neither read it nor serve without it."""
-        return bool(self._missing_grant and (self.is_on or self._has_default_password))
 
     @property
     def maintenance_reason(self) -> str | None:
@@ -115,8 +109,12 @@ class SharedUsers:
         # Replies overtake each other. A lower revision counts only after a restore.
         if known != self.revision and row.revision <= max(known, self.revision):
             return
-        if row.missing_grant or self._missing_grant:
-            self._check_grant(row.missing_grant)
+        self.is_locked_out = bool(row.missing_grant)
+        if self.is_locked_out:
+            raise EngineSetupError(
+                "the database has shared users, which the role of --data-engine-url may not read",
+                f"run `{row.missing_grant}` there",
+            )
         if not row.revision and self.is_on:
             raise self._missing_row()
         if row.revision != self.revision:
@@ -165,21 +163,6 @@ class SharedUsers:
     def _next_revision(self) -> int:
         # With the clock, no revision stands for a second state after a restore.
         return max(self.revision + 1, wall_ms() * 1024)
-
-    def _check_grant(self, missing: str) -> None:
-        is_new, self._missing_grant = missing != self._missing_grant, missing
-        if self._has_default_password is None:
-            has_logins = not self._settings.disable_auth
-            self._has_default_password = has_logins and self.accepts("vaylix", "vaylix")
-        what = "the database has shared users, which the role of --data-engine-url may not read"
-        remedy = f"run `{missing}` there"
-        if self.is_locked_out:
-            why = "" if self.is_on else ", and this server has the default password"
-            raise EngineSetupError(what + why, remedy)
-        if missing and is_new:
-            self._log.warning(
-                "server.security", f"{what}, so this server admits its own users; {remedy}"
-            )
 
     def _adopt(self, row: SharedRow) -> None:
         try:
