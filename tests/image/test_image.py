@@ -361,7 +361,7 @@ def test_the_image_declares_address_volume_and_health_check(engine):
     text = engine.podman("image", "inspect", "vaylix", check=True).stdout
     image, _ = json.JSONDecoder().raw_decode(text, text.index("{"))
     config = image["Config"]
-    assert {"VAYLIX_BIND=0.0.0.0", "VAYLIX_PORT=9173"} <= set(config["Env"])
+    assert {"VAYLIX_BIND=0.0.0.0", f"VAYLIX_DATA_DIR={DATA}"} <= set(config["Env"])
     assert sorted(config["ExposedPorts"]) == ["6379/tcp", "9173/tcp"]
     assert list(config["Volumes"]) == [DATA]
     assert image["Healthcheck"] == {
