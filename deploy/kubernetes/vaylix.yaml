@@ -152,8 +152,6 @@ spec:
               value: /run/secrets/vaylix-replication/replication-password
             - {name: VAYLIX_HTTP_BIND, value: "0.0.0.0:9180"}
             - {name: VAYLIX_KEY_FILE, value: /run/secrets/vaylix-key/key}
-            # Dumps are not encrypted, so they stay off the volume of the data.
-            - {name: VAYLIX_BACKUP_DIR, value: /var/backups/vaylix}
             # For `kubectl exec`, whose user can read the password anyway.
             - {name: VAYLIX_LOCAL_SOCKET, value: /var/lib/vaylix/server.sock}
           # Recovery reads the whole log before the server listens.
@@ -183,7 +181,6 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/vaylix}
-            - {name: dumps, mountPath: /var/backups/vaylix}
             # Without `subPath`, so that Kubernetes updates the files.
             - {name: config, mountPath: /run/config/vaylix, readOnly: true}
             - {name: password, mountPath: /run/secrets/vaylix, readOnly: true}
@@ -192,9 +189,6 @@ spec:
             - {name: tls, mountPath: /run/secrets/vaylix-tls, readOnly: true}
             - {name: backup-key, mountPath: /run/secrets/vaylix-backup-key, readOnly: true}
       volumes:
-        # It ends with the pod. optional/backup.yaml keeps dumps on a lasting volume.
-        - name: dumps
-          emptyDir: {}
         - name: config
           configMap: {name: vaylix}
         - name: password

@@ -196,6 +196,20 @@ def test_a_reload_applies_the_config_map_and_the_password(pods):
     assert "runtime.audit_keys=flags/*" in pods.exec("vaylix-1", *client).stdout
 
 
+def test_a_dump_is_fetched_and_sent_back_but_never_left_in_a_pod(pods):
+    start(pods, NODE)
+    shell(pods, "vaylix-1", "set greeting hello")
+    refused = pods.exec("vaylix-1", "vaylix-client", "--data-dir=/var/lib/vaylix", "backup to b")
+    assert re.search("SRV-027.*vaylix-client backup > FILE", refused.stderr)
+    section = README.partition("\n## A single dump\n")[2].partition("\n## ")[0]
+    fetch, send = re.findall(r"kubectl exec (?:-i )?(\S+) -- (.*) [<>]dump.json", section)
+    dump = pods.exec(fetch[0], *fetch[1].split()).stdout
+    shell(pods, "vaylix-1", "set greeting bye")
+    restored = pods.exec(send[0], *send[1].split(), stdin=dump)
+    assert restored.returncode == 0, restored.stderr
+    assert "hello" in shell(pods, "vaylix-1", "get greeting")
+
+
 @pytest.mark.timeout(600)
 def test_a_new_cluster_gets_backups_and_then_tls(pods):
     def back_up():
@@ -206,9 +220,6 @@ def test_a_new_cluster_gets_backups_and_then_tls(pods):
     creation = re.search(r"```text\n(.*?)```", README, re.DOTALL)[1]
     creation = creation.replace("PASSWORD", "long-secret-42").splitlines()
     shell(pods, "vaylix-1", "set greeting hello", *creation)
-    # The commands of the console's `b`.
-    shell(pods, "vaylix-1", "backup to b.json", "backup verify from b.json")
-    assert list(pods.home.rglob("b.json")) == [pods.home / "vaylix-1/dumps/b.json"]
     pods.secrets["vaylix-backup"] = {"password": b"long-secret-42"}
     dumps = pods.home / "job/backups"
     dumps.mkdir(parents=True)

@@ -57,14 +57,16 @@ class Pods(contextlib.ExitStack):
         process.wait(60)
         shutil.rmtree(self.home / name)
 
-    def run(self, name, spec, container):
+    def run(self, name, spec, container, stdin=None):
         """Run one container to its end."""
         described = self._describe(name, spec, container)
-        return subprocess.run(**described, capture_output=True, text=True, check=False, timeout=120)
+        return subprocess.run(
+            **described, input=stdin, capture_output=True, text=True, check=False, timeout=120
+        )
 
-    def exec(self, name, *command):
+    def exec(self, name, *command, stdin=None):
         _, spec = self._running[name]
-        return self.run(name, spec, spec["containers"][0] | {"command": command})
+        return self.run(name, spec, spec["containers"][0] | {"command": command}, stdin)
 
     def _describe(self, name, spec, container):
         variables = dict(IMAGE_VARIABLES)
