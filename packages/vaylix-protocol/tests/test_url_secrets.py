@@ -13,6 +13,9 @@ from vaylix_protocol import ErrorCode, without_credentials
         "//hunter2@db",
         "//ada:h@u/n#t?e,r'2@db",
         "//ada:12/hunter2@db",
+        "//ada:correct horse  hunter2@db",
+        "//: hunter2 @db",
+        "//ada@site:h@u hunter2@db:6379/0",
         "/ada:hunter2@db",
         "//db?ssl=true&password=hunter2",
         "//db/x?Token=hunter2",
@@ -31,6 +34,8 @@ def test_only_the_scheme_of_a_url_with_a_secret_stays(rest, form):
     [
         "vaylix://db1:9173,[::1]:9173?ssl=true&password_file=secret for ada@example.org",
         "syslog+tls://log:6514?ca=/ca.pem&cert=/own.pem&key=/own.key",
+        "run `vaylix-client --url vaylix://db:9173 --user ada@example.org`",
+        "'vaylix://db:9173' refuses 'ada@example.org'; try vaylix://HOST:PORT as a@b",
         "page:/search?keyword=*&design=1&passenger=2",
         "file:///backups/a@1 s3://bucket/a@1 C:/a:b@c",
         "write vaylix://[USER@]HOST[:PORT] or postgresql://USER:PASSWORD@HOST:PORT/DATABASE",
@@ -40,10 +45,17 @@ def test_a_text_without_a_secret_is_unchanged(text):
     assert without_credentials(text) == text
 
 
-@pytest.mark.parametrize("part", ["ab:/", "ab://x ", "a", "?a", "?", "/@", "'"])
+@pytest.mark.parametrize(
+    "part", ["ab:/", "ab://x ", "a", "?a", "?", "/@", "'", "ab://x:y ", "'ab://x"]
+)
 def test_a_long_text_takes_no_quadratic_time(part):
-    text = "ab://" + part * 200_000
+    text = "ab://" + part * (200_000 // len(part))
     assert without_credentials(text) == text
+
+
+@pytest.mark.parametrize("rest", ["ada:1234 hunter2@db", "db?password=a hunter2", "a hunter2@db"])
+def test_a_url_in_quotes_is_hidden_up_to_its_end(rest):
+    assert without_credentials(f"'redis://{rest}' is no 'port'") == "'redis://...' is no 'port'"
 
 
 def test_an_error_reply_has_no_secret():

@@ -7,7 +7,16 @@ from typing import Final
 
 # What follows a scheme; a single letter is a drive of Windows. As a path, a URL has lost a slash.
 # The exceptions are the forms that usage messages show.
-_REST: Final = re.compile(r"(?<=[\w+.-]{2}):/(?!/\[(?i:user)|/USER:PASSWORD@)(\S+)")
+_START: Final = r":/(?!/\[(?i:user)|/USER:PASSWORD@)"
+_REST: Final = re.compile(
+    rf"(?<=[\w+.-]{{2}}){_START}"
+    # A colon without a port begins a password, which may have spaces up to an `@`.
+    r"(?P<rest>(?:/?[^\s/:\[]*+:(?!(?:\d{1,5}|PORT)\b)(?:(?!://).){0,256}@)?\S+)"
+)
+# A URL in quotes, whose end is known.
+_QUOTED: Final = re.compile(
+    rf"""(['"])[\w+.-]{{2,32}}{_START}(?P<rest>.{{0,512}}?\1)(?=[:;,.]?(?!\S))"""
+)
 # The name of a parameter, unless its value is a path: `key` also names the file of a TLS key.
 _PARAMETER: Final = re.compile(r"[?&;#](?!key=(?:[/.~]|FILE))([\w.-]++)=")
 _SECRET_NAME: Final = re.compile(
@@ -19,18 +28,18 @@ _PUNCTUATION: Final = re.compile(r"[\"'`]?[:;,]?$")
 def without_credentials(text: str) -> str:
     """Return the text with `SCHEME://...` for each URL that has a user or a secret parameter.
 
-    A URL reaches up to the next whitespace, since a password may contain any other character.
+    A URL ends at its closing quote, or else at the first whitespace behind its password.
     The time is linear in the length of the text.
     """
-    return _REST.sub(_shown, text) if ":/" in text else text
+    return _REST.sub(_shown, _QUOTED.sub(_shown, text)) if ":/" in text else text
 
 
 def _shown(url: re.Match[str]) -> str:
-    rest = url[1].removeprefix("/")
+    rest = url["rest"].removeprefix("/")
     login = rest.rpartition("@")[0]
     # Without a colon, an `@` behind a slash belongs to the path.
     has_login = ":" in login or (bool(login) and "/" not in login.partition("@")[0])
     names = (name for name in _PARAMETER.findall(rest) if not name.endswith("_file"))
     if has_login or any(map(_SECRET_NAME.search, names)):
-        return f"://...{_PUNCTUATION.findall(rest[-2:])[0]}"
+        return f"{url[0].partition(':')[0]}://...{_PUNCTUATION.findall(rest[-2:])[0]}"
     return url[0]
