@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import threading
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -10,6 +11,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, stop_all
 from support.nodes import until
+from vaylix_node.internal.members import state as cluster_state
 from vaylix_server.access import AccessState, ReconcileAdmin
 from vaylix_server.access._state import CONFIGURED_ADMINS_MAX
 from vaylix_server.access.passwords import hash_password, verify_password
@@ -159,15 +161,18 @@ async def test_a_snapshot_shows_that_the_new_password_was_logged_before(tmp_path
 async def stop_after_its_request(node, patch):
     """Let a node ask for SECOND, and stop before it looks at the outcome."""
     request = administrator.Administrator._request_change
+    has_asked = asyncio.Event()
 
     def request_once(self, state):
         request(self, state)
-        self._is_settled = lambda: False
+        if not self._store.is_writing:
+            self._is_settled = lambda: False
+            has_asked.set()
 
     patch.setattr(administrator.Administrator, "_request_change", request_once)
     await node.stop()
     await start(node, password=SECOND)
-    await until(lambda: node.server.services.cluster._store.state.requested_hashes)
+    await has_asked.wait()
     await node.stop()
 
 
@@ -208,6 +213,31 @@ async def test_a_request_that_was_lost_is_repeated_after_a_restart(tmp_path, mon
         await start(node)
         await settle([node])
         assert has_password(node, SECOND)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_request_waits_until_a_crash_would_not_forget_it(tmp_path, monkeypatch, fails):
+    write, has_begun, may_end = cluster_state.replace_file_durably, [], threading.Event()
+
+    def held_write(vfs, path, content):
+        if b"requested_change" in content:
+            has_begun.append(True)
+            assert may_end.wait(30)
+            if fails:
+                raise OSError("no space left")
+        write(vfs, path, content)
+
+    async with formed(tmp_path) as cluster:
+        leader, node, _ = await cluster.roles()
+        await node.stop()
+        monkeypatch.setattr(cluster_state, "replace_file_durably", held_write)
+        await start(node, password=SECOND)
+        await until(lambda: has_begun)
+        await asyncio.sleep(5 * RETRY_SECONDS)
+        is_early = has_password(leader, SECOND)
+        may_end.set()
+        await until(lambda: has_password(leader, SECOND))
+        assert not is_early
 
 
 async def test_a_node_can_return_to_the_password_of_the_others(tmp_path):

@@ -267,6 +267,11 @@ class StateStore:
         """The name of this node."""
         return self._own.node_id
 
+    @property
+    def is_writing(self) -> bool:
+        """Whether the file is about to get a change; false while its writes fail."""
+        return self._written is not None and not self._has_failed
+
     def forget_initial_members(self) -> None:
         """Let a new node wait until it is added, whatever its settings say."""
         assert isinstance(self._own, NewNode)
