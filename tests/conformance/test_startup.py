@@ -117,7 +117,7 @@ def test_the_files_have_their_names_and_are_private(stopped):
         "snapshot.bin",
         # Those that 0.9 did not have.
         *("LOCK", "node.json", "storage.key", "snapshots", "wal.begun", "interim.json"),
-        *("audit.key", "audit.checkpoints"),
+        *("audit.key", "audit.checkpoints", "audit.log.run"),
     }
     assert "wal/1-2.wal" in files
     assert stat.S_IMODE(stopped.stat().st_mode) == 0o700

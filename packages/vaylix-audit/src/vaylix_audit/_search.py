@@ -52,10 +52,11 @@ _HEAD: Final = re.compile(
     rb',"hash_algorithm":"sha256","timestamp_ms":(\d{1,20}),'
 )
 _BETWEEN_LINES: Final = b'}}\n{"audit_version":1,"sequence":'
-# An event that shows a hole. Logs of 0.19 and older have no `member_removed`.
+# An event that shows a hole. Logs of 0.19 and older have only `cluster_remove` for a removal.
 # The pattern begins within `event_type`, since a rare first byte halves the time of a scan.
 _HOLE: Final = re.compile(
-    rb'ype":"(?:audit_events_lost"|member_removed"|cluster_remove"|settings_reload".*"audit_keys":)'
+    rb'ype":"(?:audit_events_lost"|member_removed"|cluster_remove"|unclean_stop"'
+    rb'|(?:settings_reload|audit_keys_changed)".*"audit_keys":)'
 )
 
 
@@ -72,8 +73,8 @@ class SearchPage:
     # The time of the oldest of those records, as Unix time.
     oldest_ms: int | None
     # A description of each part that is damaged, missing or unreadable, and of each hole that the
-    # log has recorded in the period: dropped events, the log of a removed member, and the time
-    # before a reload that has changed the audited keys.
+    # log has recorded in the period: dropped events, those that a kill may have lost, the log of a
+    # removed member, and the time before a change of the audited keys.
     skipped: list[str]
 
 
@@ -236,6 +237,8 @@ class _Search:
 
 def _hole(record: AuditRecord) -> str:
     details = record.event.details
+    if record.event.event_type == "unclean_stop":
+        return f"the last events before record {record.sequence}, if a crash or kill has lost any"
     if "node_id" in details:
         return f"the log of {details['node_id']} before its removal from the cluster"
     if "audit_keys" in details:

@@ -1,6 +1,7 @@
 """SEARCH AUDIT reads the log in bounded pages, beside other requests."""
 
 import asyncio
+import shutil
 import threading
 
 import pytest
@@ -53,3 +54,30 @@ async def test_searches_queue_for_a_thread_while_other_requests_are_served(tmp_p
         assert await other.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
         may_end.set()
         assert [type(reply) for reply in await searches] == [vtp.Entries] * 2
+
+
+async def skipped_at_a_start(path, **settings):
+    async with serve_in_memory(path, Settings(**settings)) as server:
+        await server.login()
+    async with serve_in_memory(path, Settings(**settings)) as server:
+        page = await (await server.login()).ask(vtp.SearchAudit("a/key", is_key=True))
+    return dict(page.pairs)[b"skipped"].decode().splitlines()
+
+
+@pytest.mark.medium
+async def test_a_search_names_the_events_that_a_kill_may_have_lost(tmp_path):
+    async with serve_in_memory(tmp_path / "stopped"):
+        shutil.copytree(
+            tmp_path / "stopped", tmp_path / "killed", ignore=lambda *_: ["server.sock"]
+        )
+    assert await skipped_at_a_start(tmp_path / "stopped") == []
+    assert await skipped_at_a_start(tmp_path / "killed") == [
+        "the last events before record 1, if a crash or kill has lost any"
+    ]
+
+
+@pytest.mark.medium
+async def test_a_search_names_each_restart_that_has_changed_the_audited_keys(tmp_path):
+    for keys, count in ("a/*", 0), ("a/*", 0), (None, 1), ("a/*", 2):
+        notes = await skipped_at_a_start(tmp_path, audit_keys=keys)
+        assert ["--audit-keys lacked" in note for note in notes] == [True] * count

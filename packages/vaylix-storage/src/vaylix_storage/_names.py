@@ -29,7 +29,7 @@ SNAPSHOT_SUFFIX: Final = ".snapshot"
 STAGING_SUFFIX: Final = ".tmp"
 
 _AUDIT_NAME: Final = re.compile(
-    r"audit(-\d{12,})?\.log|audit\.(checkpoints|key|log\.(digest|cursor))"
+    r"audit(-\d{12,})?\.log|audit\.(checkpoints|key|log\.(digest|cursor|run))"
 )
 
 
