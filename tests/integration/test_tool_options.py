@@ -12,7 +12,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.tool_runs import Ended, Run
-from vaylix_server.testing import ServerProcess
+from vaylix_server import Settings
+from vaylix_server.testing import ServerProcess, serve_in_memory
 
 FIXTURES = Path(__file__).parents[2] / "packages/vaylix-storage/tests/data/format3"
 TOOLS = [
@@ -626,6 +627,18 @@ def test_a_rewrap_of_a_restore_does_not_replace_the_key_of_its_source(
     assert key.read_bytes() == before
     config.write_text(f'data-dir = "{drill}"')
     assert run("keys", "rewrap", f"--config={config}", f"--key-file={tmp_path}/own").code == 0
+
+
+@pytest.mark.usefixtures("config")
+async def test_a_rewrap_of_a_copy_leaves_the_key_of_a_running_server_alone(data, tmp_path, run):
+    copy, key = shutil.copytree(data, tmp_path / "copy"), tmp_path / "key"
+    rewrap, before = call("keys rewrap", copy, f"--key-file={key}"), key.read_bytes()
+    async with serve_in_memory(data.parent, Settings(key_file=key)):
+        refused = run(*rewrap)
+        assert (refused.code, "a running server uses this key" in refused.err) == (1, True)
+        assert run(*rewrap, f"--new-key-file={tmp_path}/own").code == 0
+    assert (key.read_bytes(), list(tmp_path.glob("key.*"))) == (before, [])
+    assert run(*call("keys rewrap", data, f"--key-file={key}")).code == 0
 
 
 @pytest.mark.usefixtures("config")

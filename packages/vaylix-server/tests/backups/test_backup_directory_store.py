@@ -29,7 +29,7 @@ def test_a_directory_keeps_the_rules(check: Callable[[BackupStore], None], tmp_p
 
 def test_nothing_is_written_while_the_directory_is_not_mounted(tmp_path, monkeypatch) -> None:
     mounts, store = {tmp_path.parent, tmp_path}, open_store(str(tmp_path))
-    monkeypatch.setattr(os.path, "ismount", mounts.__contains__)
+    monkeypatch.setattr(os.path, "ismount", lambda path: tmp_path / path in mounts)
     store.put("first", [b"x"])
     mounts.remove(tmp_path)
     with pytest.raises(OSError, match="not mounted"):

@@ -203,6 +203,33 @@ async def test_a_start_without_the_volume_reports_it_and_uploads_once_it_is_back
     assert await site.restored_value() == b"2"
 
 
+@pytest.mark.parametrize("way", ["mount", "give the volume up", "another url"])
+async def test_a_start_uploads_nothing_into_a_mount_point_without_its_volume(
+    site, monkeypatch, way
+) -> None:
+    mounts = {site.store}
+    monkeypatch.setattr("os.path.ismount", lambda path: site.path / path in mounts)
+    async with site.server() as client:
+        await site.write(client, b"1")
+    mounts.clear()
+    volume = site.store.rename(site.path / "unmounted")
+    site.store.mkdir()
+    async with site.server() as client:
+        assert await client.ask(vtp.Set(b"k", b"2")) == vtp.Ok()
+        await wait_for_reason(client, "is not mounted")
+        marker = re.search(r"delete (\S+) and restart", (await health(client))["reason"])[1]
+    assert not [*site.store.iterdir()]
+    if way == "mount":
+        mounts.add(volume.replace(site.store))
+    elif way == "another url":
+        site.store = site.store.rename(site.path / "other")
+    else:
+        (site.path / marker).unlink()
+    async with site.server() as client:
+        await site.write(client, b"3")
+    assert len([*site.store.glob("*/*/")]) == 1 + (way == "mount")
+
+
 async def test_the_next_start_uploads_what_a_stop_could_not(site) -> None:
     def fail() -> None:
         raise PermissionError("denied")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import fcntl
 import tempfile
 import time
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -20,6 +22,8 @@ from vaylix_server.app.backend_opening import open_backend
 from vaylix_server.app.engine_marker import adopt_engine, refuse_shared_directory
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
+from vaylix_server.builtin.backup_directory import DirectoryStore
+from vaylix_server.builtin.storage_wal import KEY_FILE_NAME
 from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.cluster.members.startup import check_startup
 from vaylix_server.cluster.node import describe_state
@@ -110,6 +114,8 @@ class DirectoryRecovery:
         """Read the backup key, if there is a backup; raises `StartupError`."""
         if self.backup_store is None or self.settings.backup_key_file is None:
             return None
+        if isinstance(self.backup_store, DirectoryStore):
+            self.backup_store.remember_mount(self.settings.data_dir / "backup-mount")
         try:
             return BackupFiles(self.backup_store, read_key(self.settings.backup_key_file))
         except StorageError as error:
@@ -151,6 +157,7 @@ class DirectoryRecovery:
             ),
             locks,
         )
+        _share_key_file(settings.key_file or settings.data_dir / KEY_FILE_NAME, locks)
         is_foreign = stored is not None and stored.directory_id != storage.node_id
         if is_foreign and not has_wal_files(settings.data_dir):
             # A plugin's storage can be emptied apart from the directory, which makes a new node.
@@ -244,6 +251,13 @@ class DirectoryRecovery:
             if store is None or not declares(store, "shares_users"):
                 refuse_shared_directory(directory)
             adopt_engine(directory, self.settings.data_engine)
+
+
+def _share_key_file(path: Path, locks: ExitStack) -> None:
+    """Keep `keys rewrap` of a copy from replacing the key, where the file can be locked."""
+    with suppress(OSError):
+        if path.is_file():
+            fcntl.flock(locks.enter_context(path.open("rb")), fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 def _make_backup_directory(path: Path) -> None:

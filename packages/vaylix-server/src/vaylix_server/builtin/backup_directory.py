@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import BackupScheme, PermanentStoreError, StoredFile
-from vaylix_storage import RealVfs
+from vaylix_storage import RealVfs, replace_file_durably
 from vaylix_storage.offline.internal import VOLUME_SNAPSHOT_NAMES
 
 if TYPE_CHECKING:
@@ -39,10 +39,19 @@ class DirectoryStore:
         self._vfs = RealVfs()
         # The innermost mount point that the root has been in.
         self._mount: Path | None = None
+        self._marker: Path | None = None
+
+    def remember_mount(self, marker: Path) -> None:
+        """Keep the mount point in this file: without its volume, it looks like an empty store."""
+        self._marker = marker
+        with suppress(OSError):
+            mount = Path(os.fsdecode(marker.read_bytes()))
+            self._mount = (
+                mount if Path(os.path.realpath(self._root)).is_relative_to(mount) else None
+            )
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
         """Write a file under a temporary name, sync it, and rename it."""
-        self._check_mount()
         self._check_root(OSError)
         path, staged = self._root / name, self._root / _STAGING / f"{os.urandom(16).hex()}.tmp"
         self._vfs.make_directory(staged.parent)
@@ -113,15 +122,21 @@ class DirectoryStore:
                     raise
 
     def _check_root(self, error: type[OSError]) -> None:
+        """Keep the backup off the node's own disk while its file system is not mounted."""
         if not self._root.exists():
             raise error(f"{self._root} does not exist; mount its volume, or create it there")
-
-    def _check_mount(self) -> None:
-        """Keep the backup off the node's own disk while its file system is not mounted."""
-        if self._mount is not None and not os.path.ismount(self._mount):
-            raise OSError(f"{self._mount} is not mounted any more")
+        # With the dot, an automounter mounts the volume.
+        if self._mount is not None and not os.path.ismount(f"{self._mount}/."):
+            way = f"; if it is to have no volume, delete {self._marker} and restart"
+            raise error(f"{self._mount} is not mounted any more{way if self._marker else ''}")
         root = self._root.resolve()
-        self._mount = next(filter(os.path.ismount, (root, *root.parents)), None)
+        mount = next(filter(os.path.ismount, (root, *root.parents)), None)
+        if mount is not None and mount != self._mount:
+            self._mount = mount
+            # A full or read-only data directory must not stop the backup.
+            with suppress(OSError):
+                if self._marker is not None and mount != mount.parent:
+                    replace_file_durably(self._vfs, self._marker, bytes(mount))
 
     def _remove_abandoned(self, staged: Path) -> None:
         """Remove what killed processes have left, by the clock of the file system."""

@@ -34,6 +34,7 @@ OWN_NAMES: Final = frozenset(
         "LOCK",
         "UNFINISHED",
         "ancestry.json",
+        "backup-mount",
         "clock-offset",
         "cluster-state.json",
         "data-agreed.json",

@@ -6,16 +6,16 @@ The steps, and why a crash between any two of them is harmless, are in `_keyring
 from __future__ import annotations
 
 import os
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from vaylix_storage._names import KEYRING_NAME
-from vaylix_storage._vfs import adopt_owner, create_file_durably, read_file
+from vaylix_storage._vfs import adopt_owner, create_file_durably, lock_file, read_file
 from vaylix_storage.directory._keys_in_use import key_uses
 from vaylix_storage.directory._permissions import find_loose_modes
-from vaylix_storage.errors import file_errors
+from vaylix_storage.errors import KeyringError, file_errors
 from vaylix_storage.keys._key_providers import REPLACED, FileKeyProvider, NextFileKeyProvider
 from vaylix_storage.keys._keyring_changes import (
     drop_keys,
@@ -150,6 +150,15 @@ def _keep_shared_key(path: Path, provider: FileKeyProvider, vfs: Vfs, now_ms: in
         return None
     # A wrong key fails here, and leaves no copy.
     load_keyring(path, vfs=vfs, provider=provider)
+    try:
+        # A server holds a shared lock on its key file.
+        with closing(vfs.open(key_file)) as file:
+            lock_file(file)
+    except BlockingIOError:
+        remedy = "give this directory a key of its own with --new-key-file"
+        raise KeyringError("a running server uses this key", path=key_file, remedy=remedy) from None
+    except OSError:
+        pass  # Not every file system has such locks.
     kept = key_file.with_name(f"{key_file.name}{REPLACED}{now_ms}")
     create_file_durably(vfs, kept, read_file(vfs, key_file))
     adopt_owner(vfs, kept, key_file)
