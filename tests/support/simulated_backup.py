@@ -226,7 +226,7 @@ class Node:
             snapshotter=self,
             cluster_id=lambda: "cluster" if is_member else None,
             is_current=self.is_current,
-            stale_ms=1000 * STALE if is_member else 0,
+            stale_ms=lambda: 1000 * STALE if is_member else 0,
             suspect_entries=lambda: self.suspect_entries,
         )
         self.problems = {}

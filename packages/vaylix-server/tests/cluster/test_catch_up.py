@@ -1,7 +1,7 @@
 """When a follower that lags leaves the service, and when it returns. Time is that of the ticks."""
 
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -26,14 +26,19 @@ class Follower:
             is_leader=False,
         )
         self._asked = []
-        self.catch_up = CatchUp(
-            settings=Settings(follower_mode=follower_mode),
-            store=SimpleNamespace(state=SimpleNamespace(is_new=False)),
-            driver=self._driver,
-            read_index=self._ask,
-            write_path=Mock(),
-        )
+        self.paused_seconds = 0
+        with patch("asyncio.get_running_loop", return_value=self):
+            self.catch_up = CatchUp(
+                settings=Settings(follower_mode=follower_mode),
+                store=SimpleNamespace(state=SimpleNamespace(is_new=False)),
+                driver=self._driver,
+                read_index=self._ask,
+                write_path=Mock(),
+            )
         assert self.run(1, lag_seconds=0)[-1]
+
+    def time(self):
+        return self._driver.tick_count / TICKS_PER_SECOND + self.paused_seconds
 
     def _ask(self, answer):
         self._asked.append((self._driver.tick_count, answer))
@@ -64,6 +69,15 @@ def test_a_follower_stays_while_its_reads_succeed_within_the_ack_timeout():
     follower = Follower()
     for lag_seconds in (5, 0, 5, 3):
         assert all(follower.run(60, lag_seconds=lag_seconds))
+
+
+def test_a_current_follower_knows_how_long_it_may_have_missed_entries():
+    follower = Follower("redirect")
+    assert follower.catch_up.unconfirmed_ms() == 6000
+    assert all(follower.run(15, lag_seconds=100))
+    assert 15_000 <= follower.catch_up.unconfirmed_ms() <= 16_000
+    follower.paused_seconds = 60
+    assert 75_000 <= follower.catch_up.unconfirmed_ms() <= 76_000
 
 
 def test_a_lag_around_the_limit_does_not_flap():

@@ -13,6 +13,7 @@ goes on asking: it may hear its leader and still fall behind, as with a wrong MT
 
 from __future__ import annotations
 
+import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -62,13 +63,19 @@ class CatchUp:
         self._is_new = state is None or state.is_new or not write_path.commit_index
         self._request_count = 0
         self._next_request_tick = 0
-        # The node has all that was committed at this tick.
-        self._confirmed_tick = 0
+        # The node has all that was committed at this tick and time. Ticks omit pauses.
+        self._now = asyncio.get_running_loop().time
+        self._confirmed_tick, self._confirmed_at = 0, self._now()
         self._update_gate()
 
     def is_stale(self, status: Status) -> bool:
         """Return whether the leader is unresponsive; a read replica starts no election for that."""
         return status.contact_ticks * self._driver.tick_ms > self._stale_ms
+
+    def unconfirmed_ms(self) -> int:
+        """Return the length of the last period of which a current node may lack entries."""
+        # A leader needs up to two election timeouts to notice that it is cut off.
+        return max(round(1000 * (self._now() - self._confirmed_at)), 2 * self._timeout_ms)
 
     def observe(self) -> None:
         """Follow the driver: at each tick, and whenever it has worked while this is not current."""
@@ -83,7 +90,7 @@ class CatchUp:
                 self._store_is_new()
             self._ask(tick, repeat_ticks=_REPEAT_TICKS)
         elif driver.is_leader:
-            self._confirmed_tick = tick
+            self._confirmed_tick, self._confirmed_at = tick, self._now()
         elif self._has_fallen_behind(tick):
             self.is_current = False
             self._next_request_tick = 0
@@ -106,16 +113,17 @@ class CatchUp:
         # Counted first: the driver runs within the call, which may lead to `observe` again.
         self._request_count += 1
         self._next_request_tick = tick + repeat_ticks
-        if not self._read_index(partial(self._on_answer, tick)):
+        if not self._read_index(partial(self._on_answer, tick, self._now())):
             self._request_count -= 1
             self._next_request_tick = tick
 
-    def _on_answer(self, sent_tick: int, time_ms: int | None) -> None:
+    def _on_answer(self, sent_tick: int, sent_at: float, time_ms: int | None) -> None:
         driver = self._driver
         self._request_count -= 1
         if time_ms is None or driver.is_state_outdated:
             return
         self._confirmed_tick = max(self._confirmed_tick, sent_tick)
+        self._confirmed_at = max(self._confirmed_at, sent_at)
         if (driver.tick_count - sent_tick) * driver.tick_ms > self._timeout_ms:
             return
         self.is_current, self.is_lagging = True, False

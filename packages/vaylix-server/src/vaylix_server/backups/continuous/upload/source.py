@@ -78,7 +78,7 @@ def position_of(machine: StateMachine, now_ms: int, wall_ms: int, *, is_current:
 class NodeSource:
     """A node, as the writer sees it. Used on the loop's thread only.
 
-    A member may miss entries for `stale_ms` before it notices.
+    A member that counts as current may lack the entries of the last `stale_ms()`.
     """
 
     storage: Storage
@@ -87,7 +87,7 @@ class NodeSource:
     snapshotter: Snapshotter
     cluster_id: Callable[[], str | None]
     is_current: Callable[[], bool]
-    stale_ms: int
+    stale_ms: Callable[[], int]
     # The entries at which its bases may be wrong, once the node has diverged.
     suspect_entries: Callable[[], range | None] = lambda: None
 
@@ -104,7 +104,7 @@ class NodeSource:
         """Return the present position."""
         now_ms = self.write_path.read_time_ms()
         position = position_of(self.machine, now_ms, wall_ms(), is_current=self.is_current())
-        time_ms = max(position.time_ms - self.stale_ms, self.machine.last_timestamp_ms - 1, 0)
+        time_ms = max(position.time_ms - self.stale_ms(), self.machine.last_timestamp_ms - 1, 0)
         return position._replace(time_ms=time_ms)
 
     def log_bytes(self) -> int:
