@@ -46,9 +46,8 @@ class DirectoryStore:
         self._marker = marker
         with suppress(OSError):
             mount = Path(os.fsdecode(marker.read_bytes()))
-            self._mount = (
-                mount if Path(os.path.realpath(self._root)).is_relative_to(mount) else None
-            )
+            if Path(os.path.realpath(self._root)).is_relative_to(mount):
+                self._mount = mount
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
         """Write a file under a temporary name, sync it, and rename it."""

@@ -123,7 +123,8 @@ class SharedUsers:
     async def join(self) -> None:
         """Refresh; create the row if need be, and reconcile a newly configured administrator."""
         may_create = self._settings.share_users and self._recorded is None and not self.revision
-        if may_create and _is_absent(await self._store.read_shared(0)):
+        row = await self._store.read_shared(0) if may_create else None
+        if row is not None and not (row.revision or row.missing_grant):
             revision = self._next_revision()
             state = SharedState.of(self._machine, revision, {})
             await self._store.swap_shared(0, SharedRow(revision, state.encode()))
@@ -241,7 +242,3 @@ class SharedUsers:
         if self._marker is not None and record != self._recorded:
             await asyncio.to_thread(replace_file_durably, RealVfs(), self._marker, record)
         self._recorded = record
-
-
-def _is_absent(row: SharedRow) -> bool:
-    return not (row.revision or row.missing_grant)
