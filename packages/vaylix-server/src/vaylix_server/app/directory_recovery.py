@@ -257,7 +257,8 @@ def _share_key_file(path: Path, locks: ExitStack) -> None:
     """Keep `keys rewrap` of a copy from replacing the key, where the file can be locked."""
     with suppress(OSError):
         if path.is_file():
-            fcntl.flock(locks.enter_context(path.open("rb")), fcntl.LOCK_SH | fcntl.LOCK_NB)
+            file = locks.enter_context(path.open("rb"))
+            fcntl.flock(file.fileno(), fcntl.LOCK_SH | fcntl.LOCK_NB)
 
 
 def _make_backup_directory(path: Path) -> None:

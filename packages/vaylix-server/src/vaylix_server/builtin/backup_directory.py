@@ -130,12 +130,11 @@ class DirectoryStore:
             raise error(f"{self._mount} is not mounted any more{way if self._marker else ''}")
         root = self._root.resolve()
         mount = next(filter(os.path.ismount, (root, *root.parents)), None)
-        if mount is not None and mount != self._mount:
-            self._mount = mount
+        known, self._mount = self._mount, mount
+        if self._marker and mount and mount not in (known, mount.parent):
             # A full or read-only data directory must not stop the backup.
             with suppress(OSError):
-                if self._marker is not None and mount != mount.parent:
-                    replace_file_durably(self._vfs, self._marker, bytes(mount))
+                replace_file_durably(self._vfs, self._marker, bytes(mount))
 
     def _remove_abandoned(self, staged: Path) -> None:
         """Remove what killed processes have left, by the clock of the file system."""
