@@ -181,9 +181,7 @@ def test_an_invalid_url_is_refused_and_not_repeated(url):
     assert "secret" not in str(refusal.value)
 
 
-def test_a_sink_needs_a_log_and_synchronous_methods():
-    with pytest.raises(SettingsError, match="set --audit-log-path"):
-        compose(Settings(audit_sink="stdout", storage_backend="memory"))
+def test_a_sink_needs_synchronous_methods():
     sink = Sink()
     for sink.confirm in (None, asyncio.sleep):
         with pytest.raises(PluginError, match="synchronous method confirm"):

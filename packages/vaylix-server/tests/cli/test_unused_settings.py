@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from support.nodes import until
 from vaylix_server import Settings, SettingsError
 from vaylix_server.app.plugins import load_plugins
-from vaylix_server.app.unused_settings import refuse_unused_protections
+from vaylix_server.app.unused_settings import unused_protections
 from vaylix_server.cli.command import root_command
 from vaylix_server.testing import serve_in_memory
 
@@ -75,6 +75,7 @@ def test_the_production_file_of_the_guide_gets_no_warning(tmp_path):
         ("--tls-min-version=1.3", "turn it on with --ssl"),
         ("--storage-backend=memory --audit-commands", "set --audit-log-path"),
         ("--storage-backend=memory --audit-fail-policy=block", "set --audit-log-path"),
+        ("--storage-backend=memory --audit-sink=stdout", "set --audit-log-path"),
         ("--replication-upstream=a:1", "--replication-role follower"),
         ("--node-id=a --replication-role=leader --replication-upstream=a:1", "role follower"),
     ],
@@ -196,5 +197,5 @@ def test_two_spellings_of_one_directory_do_not_contradict_each_other(tmp_path):
 
 def test_a_login_method_is_refused_while_logins_are_off():
     settings = Settings(disable_auth=True, authenticator="any://issuer")
-    with pytest.raises(SettingsError, match="--authenticator has no effect: --disable-auth"):
-        refuse_unused_protections(settings, load_plugins().storage_backend("wal"))
+    (refusal,) = unused_protections(settings, load_plugins().storage_backend("wal"))
+    assert refusal.startswith("--authenticator has no effect: --disable-auth")

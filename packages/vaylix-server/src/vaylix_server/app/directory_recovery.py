@@ -19,13 +19,13 @@ from vaylix_server.app.backend_marker import (
     unfinished_restore,
 )
 from vaylix_server.app.backend_opening import open_backend
-from vaylix_server.app.engine_marker import adopt_engine, refuse_shared_directory
+from vaylix_server.app.engine_marker import adopt_engine, refuse_other_engine
 from vaylix_server.backups.continuous.files import BackupFiles
 from vaylix_server.backups.continuous.names import read_key
 from vaylix_server.builtin.backup_directory import DirectoryStore
 from vaylix_server.builtin.storage_wal import KEY_FILE_NAME
 from vaylix_server.cluster.members.secret import with_secret
-from vaylix_server.cluster.members.startup import check_startup
+from vaylix_server.cluster.members.startup import check_startup, directory_errors_translated
 from vaylix_server.cluster.node import describe_state
 from vaylix_server.errors import SettingsError, StartupError, refusal
 from vaylix_server.interfaces import StorageRequest
@@ -33,7 +33,6 @@ from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import StartFacts
 from vaylix_server.system.plugin_objects import check_storage
 from vaylix_server.write.engine.opening import open_store
-from vaylix_server.write.engine.path import declares
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import StorageError
 
@@ -45,6 +44,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.members.state import ClusterState, NewNode
     from vaylix_node.internal.system.clock import TimeKeeper
     from vaylix_server.audit.administrator import PasswordOutcome
+    from vaylix_server.backups.continuous.names import BackupKey
     from vaylix_server.interfaces import (
         BackupStore,
         DataEngine,
@@ -110,23 +110,6 @@ class DirectoryRecovery:
     metrics: Metrics
     log: EventLog
 
-    def open_backup(self) -> BackupFiles | None:
-        """Read the backup key, if there is a backup; raises `StartupError`."""
-        if self.backup_store is None or self.settings.backup_key_file is None:
-            return None
-        if isinstance(self.backup_store, DirectoryStore):
-            self.backup_store.remember_mount(self.settings.data_dir / "backup-mount")
-        try:
-            return BackupFiles(self.backup_store, read_key(self.settings.backup_key_file))
-        except StorageError as error:
-            raise refusal(error) from error
-
-    def open_engine_store(self, log: EventLog | None = None) -> EngineStore | None:
-        """Return the store of the data engine, if there is one; raises `ServerError`."""
-        if self.data_engine is None:
-            return None
-        return open_store(self.data_engine, self.settings, self.engine_key_source, log)
-
     def run(
         self, opened: AsyncExitStack, locks: ExitStack, start_clock: Callable[[int], TimeKeeper]
     ) -> RecoveredStandalone | RecoveredMember:
@@ -136,15 +119,16 @@ class DirectoryRecovery:
         `start_clock` makes the clock of a standalone server from the time of its last entry in ms.
         """
         settings, started = self.settings, time.perf_counter()
-        refuse_unfinished_restore(settings.data_dir, self.backend)
+        stored = read_membership(settings, self.backend)
         has_state = reads_cluster_state(settings, self.backend)
-        stored = read_state(settings.data_dir, RealVfs()) if has_state else None
         is_member = stored is not None or settings.forms_cluster
-        if is_member and self.data_engine is not None:
-            raise SettingsError(ENGINE_IN_CLUSTER)
         # First, so that a bad URL or an incomplete plugin is refused before any file is touched.
-        store = self.open_engine_store(self.log)
-        files = self.open_backup()
+        engine, key_source = self.data_engine, self.engine_key_source
+        store = None if engine is None else open_store(engine, settings, key_source, self.log)
+        backups, key = self.backup_store, read_backup_key(settings)
+        if isinstance(backups, DirectoryStore):
+            backups.remember_mount(settings.data_dir / "backup-mount")
+        files = None if backups is None or key is None else BackupFiles(backups, key)
         # Other nodes rely on what this one has written.
         effective = replace(settings, wal_sync="sync") if is_member else settings
         storage = open_backend(
@@ -246,11 +230,28 @@ class DirectoryRecovery:
         return StartFacts(recovery_ms=recovery_ms, is_durable=self.backend.is_durable)
 
     def _adopt_engine(self, store: EngineStore | None) -> None:
-        directory = self.settings.data_dir
-        if self.backend.is_durable and directory.exists():
-            if store is None or not declares(store, "shares_users"):
-                refuse_shared_directory(directory)
-            adopt_engine(directory, self.settings.data_engine)
+        if self.backend.is_durable and self.settings.data_dir.exists():
+            refuse_other_engine(self.settings, store)
+            adopt_engine(self.settings.data_dir, self.settings.data_engine)
+
+
+@directory_errors_translated()
+def read_membership(settings: Settings, backend: StorageBackend) -> ClusterState | None:
+    """Return the cluster state that a start uses, if any; raises `ServerError`, OSError."""
+    refuse_unfinished_restore(settings.data_dir, backend)
+    has_state = reads_cluster_state(settings, backend)
+    stored = read_state(settings.data_dir, RealVfs()) if has_state else None
+    if stored is not None and settings.data_engine is not None:
+        raise SettingsError(ENGINE_IN_CLUSTER)
+    return stored
+
+
+def read_backup_key(settings: Settings) -> BackupKey | None:
+    """Return the key of the continuous backup, if there is one; raises `StartupError`."""
+    try:
+        return None if settings.backup_key_file is None else read_key(settings.backup_key_file)
+    except StorageError as error:
+        raise refusal(error) from error
 
 
 def _share_key_file(path: Path, locks: ExitStack) -> None:

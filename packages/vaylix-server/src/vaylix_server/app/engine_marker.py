@@ -13,11 +13,15 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode
 from vaylix_server.errors import StartupError
+from vaylix_server.write.engine.path import declares
 from vaylix_server.write.engine.shared_users import MARKER_NAME
 from vaylix_storage import RealVfs, replace_file_durably
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from vaylix_server.interfaces import EngineStore
+    from vaylix_server.settings import Settings
 
 
 _FILE_NAME: Final = "data-engine"
@@ -56,7 +60,7 @@ def _engine_of(directory: Path) -> str | None:
     return None
 
 
-def refuse_shared_directory(directory: Path) -> None:
+def _refuse_shared_directory(directory: Path) -> None:
     """Raise `StartupError` if the users of a directory are in an engine: its own are outdated."""
     path, code = directory / MARKER_NAME, ErrorCode.INVALID_ARGUMENTS
     if RealVfs().exists(path):
@@ -69,12 +73,19 @@ def refuse_shared_directory(directory: Path) -> None:
 
 
 def adopt_engine(directory: Path, engine: str | None) -> None:
-    """Record the engine of this start; raise `StartupError` if another is expected, or OSError."""
-    path, vfs = _marker_of(directory), RealVfs()
-    if not vfs.exists(path):
-        if engine is not None:
-            replace_file_durably(vfs, path, f"{engine}\n".encode())
-    elif engine != (before := path.read_text(encoding="utf-8", errors="replace").strip()):
+    """Record the engine of this start, unless the directory has one; raise OSError."""
+    if engine is not None and not RealVfs().exists(path := _marker_of(directory)):
+        replace_file_durably(RealVfs(), path, f"{engine}\n".encode())
+
+
+def refuse_other_engine(settings: Settings, store: EngineStore | None) -> None:
+    """Raise `StartupError` if the keys or users of the directory are elsewhere, or OSError."""
+    directory = settings.data_dir
+    if store is None or not declares(store, "shares_users"):
+        _refuse_shared_directory(directory)
+    if not RealVfs().exists(path := _marker_of(directory)):
+        return
+    if settings.data_engine != (before := path.read_text("utf-8", "replace").strip()):
         code = ErrorCode.INVALID_ARGUMENTS
         what = f"the keys of {directory} were last kept by --data-engine {before}"
         remedy = (

@@ -21,10 +21,14 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_node.internal.system.background import start_task
+from vaylix_server.app.plugins import load_plugins
+from vaylix_server.app.preflight import check_choices, check_start
 from vaylix_server.app.reloading import Reloader
 from vaylix_server.app.server import Server, compose
+from vaylix_server.app.unused_settings import unused_setting_warnings
 from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import Settings
+from vaylix_server.settings.refusals import RAISE_FIRST, Refusals
 from vaylix_server.snapshots.gc_tuning import tune_gc
 from vaylix_server.system.descriptors import fit_connections, provide_descriptors
 from vaylix_server.system.signals import DEFERRED_SIGNALS
@@ -79,12 +83,22 @@ def run_server(
         log.drain(LOG_DRAIN_SECONDS)
 
 
-def check_settings(settings: Settings) -> list[str]:
-    """Raise what `run_server` would raise for these settings, or return its warnings about them.
+def check_settings(settings: Settings, refusals: Refusals = RAISE_FIRST) -> list[str]:
+    """Refuse what `run_server` would refuse for these settings, or return its warnings about them.
 
     Changes nothing. Ports and the storage are not tried, since a running server may hold them.
     """
-    return asyncio.run(_compose_for_process(settings, EventLog(io.StringIO())).check())
+    refusals.run(
+        lambda: _compose_for_process(settings, EventLog(io.StringIO())), settings.check_password
+    )
+    with refusals:
+        plugins = load_plugins(strict=settings.strict_plugins, disabled=settings.disabled_plugins)
+        with refusals:
+            settings = plugins.with_registered_names(settings)
+        if refusals.errors:
+            check_choices(settings, plugins, refusals)
+        asyncio.run(check_start(settings, plugins, refusals))
+    return [] if refusals.errors else list(unused_setting_warnings(settings, plugins))
 
 
 def _fit_default_connections(settings: Settings, log: EventLog) -> Settings:

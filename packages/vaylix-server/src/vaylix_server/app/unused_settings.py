@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from vaylix_server.app.backend_marker import reads_cluster_state
 from vaylix_server.builtin.storage_wal import KEY_VARIABLE
 from vaylix_server.cluster.members.startup import stored_names
-from vaylix_server.errors import SettingsError, StartupError
+from vaylix_server.errors import StartupError
 from vaylix_server.ports.protocol_options import ignored_limit_warnings, unserved_option_warnings
 from vaylix_server.settings import Settings, flag_of
 
@@ -49,16 +49,16 @@ _NO_LOGINS: Final = "--disable-auth turns logins off"
 _NO_AUDIT_LOG: Final = "this --storage-backend has no audit log; set --audit-log-path"
 
 
-def refuse_unused_protections(settings: Settings, backend: StorageBackend) -> None:
-    """Raise `SettingsError` for a setting that would leave off what it promises."""
+def unused_protections(settings: Settings, backend: StorageBackend) -> Iterator[str]:
+    """Yield the refusal of each setting that would leave off what it promises."""
     if os.environ.get(KEY_VARIABLE) and (backend.name, settings.key_provider) == ("wal", "file"):
-        raise SettingsError(
+        yield (
             f"{KEY_VARIABLE} has no effect: the key is in a file; unset the variable, or set "
             '--key-provider env. For existing data, first see "A key in a variable" in '
             "docs/reference/settings.md"
         )
     for message in _messages(settings, _protections(settings, backend)):
-        raise SettingsError(f"{message}, or remove this setting")
+        yield f"{message}, or remove this setting"
 
 
 def unused_setting_warnings(settings: Settings, plugins: Plugins) -> Iterator[str]:
@@ -97,12 +97,11 @@ def _messages(settings: Settings, unused: _Unused) -> Iterator[str]:
 
 def _protections(settings: Settings, backend: StorageBackend) -> _Unused:
     if not settings.ssl:
-        files = ("tls_cert", "tls_key", "tls_client_ca", "tls_peer_ca")
-        yield (*files, "tls_min_version"), "TLS is off; turn it on with --ssl"
+        yield ("tls_min_version",), "TLS is off; turn it on with --ssl"
     if settings.disable_auth:
         yield ("authenticator", "tls_client_user"), f"{_NO_LOGINS}; leave that out"
     if settings.audit_log_path is None and not backend.is_durable:
-        yield ("audit_commands", "audit_fail_policy"), _NO_AUDIT_LOG
+        yield ("audit_commands", "audit_fail_policy", "audit_sink"), _NO_AUDIT_LOG
         if settings.audit_keys:
             yield ("audit_keys",), _NO_AUDIT_LOG
     # A member needs no role after its first start.

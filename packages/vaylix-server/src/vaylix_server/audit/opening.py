@@ -13,6 +13,8 @@ from vaylix_server.audit.trail import AuditTrail
 from vaylix_server.errors import StartupError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.problems import Problems
@@ -31,26 +33,8 @@ def open_trail(
     if settings.audit_log_path is None and not is_durable:
         return None
     settings.data_dir.mkdir(parents=True, exist_ok=True)
-    path, key = (
-        settings.audit_log_path or settings.data_dir / LOG_NAME,
-        settings.data_dir / KEY_NAME,
-    )
-    if path.is_dir():
-        raise StartupError(
-            "SRV-004",
-            "Filesystem I/O Failure",
-            f"the audit log {path} is a directory",
-            f"name a file, as in --audit-log-path {path / LOG_NAME}",
-        )
-    checkpoints = checkpoints_path(path)
-    if not key.exists() and checkpoints.is_file():
-        raise StartupError(
-            "SRV-028",
-            "Audit Chain Verification Failure",
-            f"{key} is missing; it is the key that signed {checkpoints}",
-            f"copy it from the data directory that wrote this log; or {new_log_remedy(path)}",
-        )
-    signer = HmacSigner(signing_key(key))
+    path = checked_log_path(settings)
+    signer = HmacSigner(signing_key(settings.data_dir / KEY_NAME))
     try:
         trail = AuditTrail(
             partial(AuditLog.open, path, signer=signer),
@@ -67,3 +51,26 @@ def open_trail(
     for note in trail.notes:
         log.warning("server.audit", note)
     return trail
+
+
+def checked_log_path(settings: Settings) -> Path:
+    """Return the path of the audit log; raises `StartupError` if it or its key is unfit."""
+    path = settings.audit_log_path or settings.data_dir / LOG_NAME
+    key = settings.data_dir / KEY_NAME
+    if path.is_dir():
+        raise StartupError(
+            "SRV-004",
+            "Filesystem I/O Failure",
+            f"the audit log {path} is a directory",
+            f"name a file, as in --audit-log-path {path / LOG_NAME}",
+        )
+    if key.exists():
+        signing_key(key, create=False)
+    elif (checkpoints := checkpoints_path(path)).is_file():
+        raise StartupError(
+            "SRV-028",
+            "Audit Chain Verification Failure",
+            f"{key} is missing; it is the key that signed {checkpoints}",
+            f"copy it from the data directory that wrote this log; or {new_log_remedy(path)}",
+        )
+    return path

@@ -6,7 +6,7 @@ import dataclasses
 import os
 import sys
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 from click.shell_completion import CompletionItem
@@ -127,12 +127,8 @@ class ServerGroup(EscapingCommand, click.Group):
         """Run the server or a tool; exit with a message on a `ServerError`."""
         try:
             return super().invoke(ctx)
-        except SettingsError as error:
-            say(f"Error: {error}")
-            sys.exit(EXIT_USAGE)
         except ServerError as error:
-            say(str(error))
-            sys.exit(EXIT_FAILURE)
+            exit_with(error)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the tools, then the options by section."""
@@ -147,6 +143,12 @@ class ServerGroup(EscapingCommand, click.Group):
         for title, records in sections.items():
             with formatter.section(title):
                 formatter.write_dl(records)
+
+
+def exit_with(*errors: ServerError) -> NoReturn:
+    """Write one line for each error, and exit with the code of the first."""
+    say(*(f"Error: {each}" if isinstance(each, SettingsError) else str(each) for each in errors))
+    sys.exit(EXIT_USAGE if isinstance(errors[0], SettingsError) else EXIT_FAILURE)
 
 
 def _show_summary(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:  # noqa: FBT001

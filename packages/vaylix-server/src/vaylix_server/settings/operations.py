@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
-from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import LIVE, U64, Choice, Number, Switch, Text, per_node, uniform
 from vaylix_server.settings.previous_release import OLDEST_VERSION
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,15 +66,15 @@ class Operations:
         metadata=uniform(Switch(), "Refuse to start when a plugin cannot be loaded."),
     )
 
-    def check(self) -> None:
-        """Reject malformed values, and a hold that this release cannot keep."""
+    def faults(self) -> Iterator[str]:
+        """Yield a message for each malformed value, and a hold that this release cannot keep."""
         if any(re.search(r"""[][(){}"'\s;]""", name) for name in self.disabled_plugins):
-            raise SettingsError(
+            yield (
                 f"--disable-plugins {self.disable_plugins} would disable no plugin; write only "
                 "names and commas, as in resp,consul"
             )
         if (hold := self.state_machine_version_max) is not None and hold < OLDEST_VERSION:
-            raise SettingsError(
+            yield (
                 f"--state-machine-version-max {hold}: this release writes only under version "
                 f"{OLDEST_VERSION} or later, so a restart cannot roll back to version {hold}; copy "
                 "the data directory for a rollback, then remove the setting on all nodes"
@@ -79,7 +82,7 @@ class Operations:
         if self.http_bind is not None:
             port = re.fullmatch(r".*:([0-9]{1,5})", self.http_bind)
             if port is None or int(port[1]) > 65_535:
-                raise SettingsError(f"--http-bind {self.http_bind}: expected HOST:PORT")
+                yield f"--http-bind {self.http_bind}: expected HOST:PORT"
 
     @property
     def disabled_plugins(self) -> tuple[str, ...]:

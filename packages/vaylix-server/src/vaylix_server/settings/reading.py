@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
 from vaylix_protocol.text_files import TextFileError, read_secret, read_toml
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings._settings import Settings
+from vaylix_server.settings._settings import Settings, settings_of
 from vaylix_server.settings.kinds import Choice, Number, PathText, Switch, Text, switch_value
 from vaylix_server.settings.quoting import has_stray_ends, is_quoted, read_path, read_word
+from vaylix_server.settings.refusals import RAISE_FIRST, REFUSED, Refusals
 from vaylix_server.settings.units import unit_of
 from vaylix_server.settings.unknown_names import (
     is_kubernetes_port,
@@ -52,6 +53,7 @@ _DISK_SETTINGS = (
 _VERBATIM_SETTINGS = ("user", "node_id", "replication_group_id", "replication_user")
 # The image and the systemd unit set their variables, which the operator does not see.
 _PRESET_SETTINGS = ("data_dir", "bind")
+_PASSWORDS = {"password": "password", "replication_password": "replication password"}
 _TOML_TYPES: dict[type, tuple[tuple[type, ...], str]] = {
     Number: ((int, str), "a whole number"),
     Switch: ((bool, int, str), "true or false"),
@@ -76,10 +78,9 @@ class Configuration:
     # The fields for which a flag or a variable contradicts the file.
     overruled: tuple[str, ...] = ()
 
-    def check(self) -> None:
+    def check(self, refusals: Refusals = RAISE_FIRST) -> None:
         """Raise `SettingsError` if a server would ignore what a variable or the file asks for."""
-        if self.faults:
-            raise SettingsError(self.faults[0])
+        refusals.add(self.faults)
 
 
 class _Given(NamedTuple):
@@ -113,6 +114,7 @@ def read_configuration(
     declared: Callable[[str], Mapping[str, Kind]] | None = None,
     needs_passwords: bool = True,
     earlier: Settings | None = None,
+    refusals: Refusals = RAISE_FIRST,
 ) -> Configuration:
     """Build the settings from texts: `flags` by field name, `environ` by variable.
 
@@ -124,6 +126,7 @@ def read_configuration(
 
     Without `needs_passwords`, the password files are not read, and both passwords are placeholders.
     A reload gives the `earlier` settings, whose secrets stay if they came from a pipe.
+    If `refusals` collects errors, the settings are good only for further checks.
     """
     notes: list[str] = []
     port = environ.get("VAYLIX_PORT", "")
@@ -139,7 +142,7 @@ def read_configuration(
     kinds = {name: setting.metadata["kind"] for name, setting in _FIELDS.items()} | dict(choices)
     unknown = unknown_variables(environ, kinds)
     notes[:0] = unknown.values()
-    file = _texts_of(table, kinds, config)
+    file = _texts_of(table, kinds, config, refusals)
     given: dict[str, _Given] = {}
     for name in kinds:
         variable = variable_of(name)
@@ -150,30 +153,31 @@ def read_configuration(
         )
         for rank, (texts, key, source) in reversed(tuple(enumerate(layers))):
             if key in texts:
-                value = (
-                    _parse_option(choices[name], name, texts[key], source)
-                    if name in choices
-                    else _parse(_FIELDS[name], texts[key], source, notes)
-                )
+                value = REFUSED
+                with refusals:
+                    value = (
+                        _parse_option(choices[name], name, texts[key], source)
+                        if name in choices
+                        else _parse(_FIELDS[name], texts[key], source, notes)
+                    )
                 given[name] = _Given(value, source, rank)
                 break
     chosen = {*flags, *file, *given.keys() - _PRESET_SETTINGS, *(["config"] if config else [])}
-    faults = (
-        *_typos({each: environ[each] for each in unknown}, (*kinds, "config"), chosen),
-        *_overruled({name: file[name] for name in file.keys() - flags}, environ, config),
-    )
+    faults = list(_typos({each: environ[each] for each in unknown}, (*kinds, "config"), chosen))
+    with refusals:
+        faults += _overruled({name: file[name] for name in file.keys() - flags}, environ, config)
     _gather_protocol_options(given, choices)
-    _refuse_disk_settings_in_memory(given)
-    if needs_passwords:
-        _read_secret_file(given, notes, "password", "password", earlier)
-        _read_secret_file(given, notes, "replication_password", "replication password", earlier)
-    else:
+    with refusals:
+        _refuse_disk_settings_in_memory(given)
+    if not needs_passwords:
         given["password"] = given["replication_password"] = _Given("-", "a placeholder", 0)
-    _read_secret_file(given, notes, "data_engine_url", "URL", earlier)
-    settings = Settings(
-        **{name: one.value for name, one in given.items()}  # type: ignore[arg-type]  # As parsed.
-    )
-    if settings.max_value_bytes > settings.max_request_payload_bytes:
+    for name, what in (
+        (_PASSWORDS if needs_passwords else {}) | {"data_engine_url": "URL"}
+    ).items():
+        with refusals:
+            _read_secret_file(given, notes, name, what, earlier)
+    settings = settings_of({name: one.value for name, one in given.items()}, refusals)
+    if not refusals.errors and settings.max_value_bytes > settings.max_request_payload_bytes:
         notes.append(
             f"--max-value-bytes {settings.max_value_bytes} is more than one request can carry; "
             "set --max-request-payload-bytes above it, too"
@@ -185,7 +189,11 @@ def read_configuration(
         if name in sources and text != flags.get(name, environ.get(variable_of(name), text))
     )
     return Configuration(
-        settings=settings, sources=sources, notes=tuple(notes), faults=faults, overruled=overruled
+        settings=settings,
+        sources=sources,
+        notes=tuple(notes),
+        faults=(*faults,),
+        overruled=overruled,
     )
 
 
@@ -215,7 +223,7 @@ def read_file_settings(
         table = {key: value for key, value in table.items() if key.replace("-", "_") in kinds}
     elif _has_unknown(table, {}):
         kinds.update(declared(_disabled_in(table)))
-    texts = _texts_of(table, kinds, config)
+    texts = _texts_of(table, kinds, config, RAISE_FIRST)
     return {
         name: _parse(_FIELDS[name], texts[name], f"{flag_of(name)[2:]} in {config}", [])
         for name in filter(texts.__contains__, names)
@@ -289,9 +297,9 @@ def _gather_protocol_options(given: dict[str, _Given], names: Iterable[str]) -> 
     parts += [
         one._replace(value=f"{flag_of(name)[2:]}={one.value}")
         for name in names
-        if (one := given.pop(name, None)) is not None
+        if (one := given.pop(name, None)) is not None and one.value is not REFUSED
     ]
-    if parts:
+    if parts and parts[0].value is not REFUSED:
         parts.sort(key=lambda part: part.rank)
         text = ",".join(str(part.value) for part in parts)
         sources = ", ".join(part.source for part in parts)
@@ -345,7 +353,7 @@ def _read_table(path: Path) -> dict[str, object]:
 
 
 def _texts_of(
-    table: Mapping[str, object], kinds: Mapping[str, object], path: str | None
+    table: Mapping[str, object], kinds: Mapping[str, object], path: str | None, refusals: Refusals
 ) -> dict[str, str]:
     """Return the texts of a TOML file by field name."""
     names = {flag_of(name)[2:]: name for name in kinds}
@@ -354,14 +362,14 @@ def _texts_of(
         if key not in names:
             nearest = nearest_name(key, kinds)
             hint = "" if nearest is None else f"; did you mean {flag_of(nearest)[2:]}?"
-            raise SettingsError(
-                f"unknown setting {key[:100]!r} in {path}; settings are named like their flags, "
-                f"without the leading --{hint}"
-            )
+            form = "settings are named like their flags, without the leading --"
+            refusals.add([f"unknown setting {key[:100]!r} in {path}; {form}{hint}"])
+            continue
         types, expected = _TOML_TYPES[type(kinds[names[key]])]
         # Not isinstance: a bool is an int, too.
         if type(value) not in types:
-            raise SettingsError(f"{key} in {path} must be {expected}")
+            refusals.add([f"{key} in {path} must be {expected}"])
+            continue
         texts[names[key]] = str(value).lower() if isinstance(value, bool) else str(value)
     return texts
 
@@ -408,6 +416,10 @@ def _read_secret_file(
         raise SettingsError(f"{secret.source} and {file.source} are mutually exclusive")
     if secret is not None and secret.rank > file.rank:
         del given[f"{name}_file"]
+        return
+    # Not the default password, if the file is refused.
+    given[name] = file._replace(value=REFUSED)
+    if file.value is REFUSED:
         return
     path = Path(str(file.value))
     text = getattr(earlier, name) if earlier and _is_pipe(path) else _secret_in(path, what)

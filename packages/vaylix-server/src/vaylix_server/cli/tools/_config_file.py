@@ -26,6 +26,7 @@ from vaylix_server.settings.reading import (
     settings_from_text,
     variable_of,
 )
+from vaylix_server.settings.refusals import RAISE_FIRST, Refusals
 from vaylix_storage import FileKeyProvider, Keyring, RealVfs
 from vaylix_storage.errors import StorageError
 
@@ -82,11 +83,13 @@ def taken_from_file() -> Taken:
     return taken
 
 
-def server_configuration(*, needs_passwords: bool = True) -> Configuration:
+def server_configuration(
+    *, needs_passwords: bool = True, refusals: Refusals = RAISE_FIRST
+) -> Configuration:
     """Return all that a server would start with. Raises `SettingsError`."""
     ctx = click.get_current_context()
     read: Callable[..., Configuration] = ctx.find_root().obj
-    return read(config_path(ctx), needs_passwords=needs_passwords)
+    return read(config_path(ctx), needs_passwords=needs_passwords, refusals=refusals)
 
 
 def disabled_plugins() -> list[str]:

@@ -8,9 +8,11 @@ import json
 import click
 
 from vaylix_protocol import without_credentials
+from vaylix_server.cli.options import exit_with
 from vaylix_server.cli.tools._common import emit
 from vaylix_server.cli.tools._config_file import config_flag, server_configuration
 from vaylix_server.settings import flag_of
+from vaylix_server.settings.refusals import Refusals
 
 
 @click.group()
@@ -27,13 +29,17 @@ def show() -> None:
     """Print each setting and its source.
 
     Defaults are commented out and secrets omitted. The output is a valid file for --config.
-    Settings that a start would refuse are refused; ports and writing to paths are not tried.
+    Names each setting that a start would refuse; ports and writing to paths are not tried.
     """
     from vaylix_server.app.process import check_settings  # noqa: PLC0415 - slow for other tools
 
-    configuration = server_configuration()
-    configuration.check()
-    warnings = check_settings(configuration.settings)
+    refusals = Refusals(collects=True)
+    with refusals:
+        configuration = server_configuration(refusals=refusals)
+        configuration.check(refusals)
+        warnings = check_settings(configuration.settings, refusals)
+    if refusals.errors:
+        exit_with(*refusals.errors.values())
     for note in configuration.notes:
         emit(without_credentials(f"# {note}"))
     for setting in dataclasses.fields(configuration.settings):

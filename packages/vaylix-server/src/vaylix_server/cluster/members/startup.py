@@ -65,7 +65,7 @@ def check_startup(
                 "start the node with the directory that it joined the cluster with; if only this "
                 "file was replaced, restore it, or replace the node by one with an empty directory",
             )
-        _check_name(stored, settings)
+        check_name(stored, settings)
         return stored
     assert settings.node_id is not None
     # A single-node cluster can begin with data: no other log can conflict with it.
@@ -90,7 +90,7 @@ def check_startup(
     )
 
 
-def _check_name(stored: ClusterState, settings: Settings) -> None:
+def check_name(stored: ClusterState, settings: Settings) -> None:
     """Raise `StartupError` if the flags describe another node than the directory does.
 
     Another name at the member's own address is ignored, like the other flags of the first start.
