@@ -75,13 +75,14 @@ async def check_start(settings: Settings, plugins: Plugins, refusals: Refusals) 
             check_key(settings)
     with refusals:
         read_backup_key(settings)
-    with refusals, suppress(OSError):
+    with refusals:
         store = None
         if (engine := choose_engine(settings, plugins)) is not None:
             key_source = plugins.key_source(settings.data_engine_key_provider)
             await (store := open_store(engine, settings, key_source)).close()
         if backend().is_durable:
-            refuse_other_engine(settings, store)
+            with suppress(OSError):
+                refuse_other_engine(settings, store)
     with refusals, suppress(OSError):
         if settings.audit_log_path or backend().is_durable:
             checked_log_path(settings)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -64,9 +65,10 @@ def checked_log_path(settings: Settings) -> Path:
             f"the audit log {path} is a directory",
             f"name a file, as in --audit-log-path {path / LOG_NAME}",
         )
-    if key.exists():
+    with suppress(FileNotFoundError):
         signing_key(key, create=False)
-    elif (checkpoints := checkpoints_path(path)).is_file():
+        return path
+    if (checkpoints := checkpoints_path(path)).is_file():
         raise StartupError(
             "SRV-028",
             "Audit Chain Verification Failure",

@@ -6,14 +6,12 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from vaylix_node import DirectoryError
-from vaylix_node.internal.members.state import STATE_NAME, NewNode, read_state
+from vaylix_node.internal.members.state import STATE_NAME, NewNode
 from vaylix_server.errors import StartupError
 from vaylix_server.state.restore_report import read_restore_report
-from vaylix_storage import RealVfs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
     from vaylix_node.internal.members.state import ClusterState
     from vaylix_server.settings import Settings
@@ -35,13 +33,6 @@ def directory_errors_translated() -> Iterator[None]:
         yield
     except DirectoryError as error:
         raise startup_error(error.cause, error.remedy) from error
-
-
-@directory_errors_translated()
-def stored_names(directory: Path) -> tuple[str, str] | None:
-    """Return node id and cluster name of a member's directory; raises `StartupError`, OSError."""
-    stored = read_state(directory, RealVfs())
-    return None if stored is None else (stored.own_member.node_id, stored.cluster_name)
 
 
 def unfit_backend(settings: Settings) -> StartupError:
