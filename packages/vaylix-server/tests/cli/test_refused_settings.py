@@ -95,6 +95,7 @@ CASES = {
 def _in_an_empty_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path("both.pem")
+    Path("key").write_text("5a" * 32)
 
 
 def server(**settings):
@@ -193,5 +194,4 @@ async def test_independent_refusals_are_named_in_one_run(monkeypatch, names):
     ],
 )
 async def test_what_only_follows_from_a_refused_value_is_not_named(flags):
-    Path("key").write_text("5a" * 32)
     assert await shown(flags) == await started(flags)

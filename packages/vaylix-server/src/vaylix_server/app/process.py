@@ -21,10 +21,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_node.internal.system.background import start_task
-from vaylix_server.app.plugins import load_plugins
 from vaylix_server.app.preflight import check_choices, check_start
 from vaylix_server.app.reloading import Reloader
-from vaylix_server.app.server import Server, compose
+from vaylix_server.app.server import Server, compose, plugins_of
 from vaylix_server.app.unused_settings import unused_setting_warnings
 from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import Settings
@@ -92,7 +91,7 @@ def check_settings(settings: Settings, refusals: Refusals = RAISE_FIRST) -> list
         lambda: _compose_for_process(settings, EventLog(io.StringIO())), settings.check_password
     )
     with refusals:
-        plugins = load_plugins(strict=settings.strict_plugins, disabled=settings.disabled_plugins)
+        plugins = plugins_of(settings)
         with refusals:
             settings = plugins.with_registered_names(settings)
         if refusals.errors:
