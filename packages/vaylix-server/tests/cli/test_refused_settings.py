@@ -18,8 +18,6 @@ from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import flag_of, read_configuration
 from vaylix_server.telemetry.event_log import EventLog
 
-pytestmark = pytest.mark.medium
-
 
 class Case(NamedTuple):
     # Words of the refusal.
@@ -145,6 +143,7 @@ async def started(flags):
     return (2, [f"Error: {refusal.value}"]) if is_usage else (1, [str(refusal.value)])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", CASES)
 async def test_a_refusal_is_foreseen_beside_a_running_server(monkeypatch, name):
     async with server():
@@ -154,6 +153,7 @@ async def test_a_refusal_is_foreseen_beside_a_running_server(monkeypatch, name):
     assert CASES[name].phrase in lines[0]
 
 
+@pytest.mark.medium
 async def test_another_name_for_a_member_is_foreseen(monkeypatch):
     async with server(**MEMBER):
         await until(Path("data/cluster-state.json").exists)
@@ -163,6 +163,7 @@ async def test_another_name_for_a_member_is_foreseen(monkeypatch):
     assert "directory of the member a" in lines[0]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "names",
     [
@@ -181,6 +182,7 @@ async def test_independent_refusals_are_named_in_one_run(monkeypatch, names):
     assert len(lines) == len(cases)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "flags",
     [
