@@ -18,7 +18,6 @@ from vaylix_server.settings import Settings, flag_of
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from vaylix_node.internal.members.state import ClusterState
     from vaylix_server.app.plugins import Plugins
     from vaylix_server.interfaces import StorageBackend
 
@@ -78,13 +77,14 @@ def unused_setting_warnings(settings: Settings, plugins: Plugins) -> Iterator[st
         yield f"the dumps in {dumps} are not encrypted; move them to a --backup-dir elsewhere"
 
 
-def _membership(settings: Settings, backend: StorageBackend) -> tuple[ClusterState | None, bool]:
-    """Return the state that a member has stored, and whether the directory could be read."""
+def _membership(settings: Settings, backend: StorageBackend) -> tuple[tuple[str, str] | None, bool]:
+    """Return the names that a member has stored, and whether the directory could be read."""
     try:
-        return read_membership(settings, backend), True
+        stored = read_membership(settings, backend)
     except (OSError, ServerError):
         # As for another user than the server's. The directory may be that of a member.
         return None, False
+    return None if stored is None else (stored.own_member.node_id, stored.cluster_name), True
 
 
 def _messages(settings: Settings, unused: _Unused) -> Iterator[str]:
@@ -148,13 +148,13 @@ def _of_standalone_server(settings: Settings) -> _Unused:
         yield ("user", "password", *lockout), _NO_LOGINS
 
 
-def _of_member(settings: Settings, stored: ClusterState | None) -> _Unused:
+def _of_member(settings: Settings, stored: tuple[str, str] | None) -> _Unused:
     yield ("wal_sync",), "the members of a cluster sync every write"
     if settings.write_ack_mode == "local":
         yield ("write_ack_mode",), "in a cluster, a write is acknowledged once a majority has it"
     if stored is None:
         return
-    node_id, cluster = stored.own_member.node_id, stored.cluster_name
+    node_id, cluster = stored
     if settings.node_id != node_id:
         yield ("node_id",), f"{settings.data_dir} belongs to the member {node_id}"
     if settings.replication_group_id != cluster:
