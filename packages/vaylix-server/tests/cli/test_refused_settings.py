@@ -44,6 +44,19 @@ CASES = {
     "list of plugins": Case("would disable no plugin", {"disable_plugins": "[resp]"}),
     "hold": Case("cannot roll back to version 9", {"state_machine_version_max": "9"}),
     "credentials": Case("--memory-quotas takes no URL", {"memory_quotas": URL}),
+    "url as number": Case("'postgres://...' for --max-key-bytes", {"max_key_bytes": URL}),
+    "overruled url": Case(
+        "is postgres://...,",
+        {"VAYLIX_CONFIG": "a", "VAYLIX_BIND": "127.0.0.1"},
+        (("a", f'bind = "{URL}"'.encode()),),
+    ),
+    "wrong type": Case(
+        "password in a must be", {"VAYLIX_CONFIG": "a", "user": "ann"}, (("a", b"password = 12"),)
+    ),
+    "backup of memory": Case(
+        "--backup-url cannot be used",
+        {"storage_backend": "memory", "backup_url": "backup", "backup_key_file": "key"},
+    ),
     "quotes": Case("VAYLIX_LOG_FORMAT is in quotes", {"VAYLIX_LOG_FORMAT": '"json"'}),
     "whitespace": Case("--wal-archive-dir has quotes or whitespace", {"wal_archive_dir": "a "}),
     "url as path": Case("--backup-dir", {"backup_dir": "s3://bucket"}),
@@ -154,13 +167,32 @@ async def test_a_refusal_is_foreseen_beside_a_running_server(monkeypatch, name):
 
 
 @pytest.mark.medium
-async def test_another_name_for_a_member_is_foreseen(monkeypatch):
+@pytest.mark.parametrize(
+    ("given", "phrase"),
+    [
+        ({"node_id": "b"}, "directory of the member a"),
+        ({"storage_backend": "memory"}, "cannot keep the log of a cluster"),
+    ],
+)
+async def test_what_the_directory_of_a_member_refuses_is_foreseen(monkeypatch, given, phrase):
     async with server(**MEMBER):
         await until(Path("data/cluster-state.json").exists)
-    flags = arrange(monkeypatch) | {"node_id": "b"}
+    flags = arrange(monkeypatch) | given
     code, lines = await shown(flags)
     assert (code, lines) == await started(flags)
-    assert "directory of the member a" in lines[0]
+    assert phrase in lines[0]
+
+
+async def test_a_directory_that_may_not_be_entered_may_be_that_of_a_read_replica(monkeypatch):
+    def scandir(path):
+        raise PermissionError(path)
+
+    settings = Settings(data_dir=Path("data"), replication_upstream="127.0.0.1:1")
+    with pytest.raises(SettingsError, match="would take writes alone"):
+        await compose(settings).check()
+    monkeypatch.setattr(os, "scandir", scandir)
+    (warning,) = await compose(settings).check()
+    assert warning.startswith("--replication-upstream has no effect")
 
 
 @pytest.mark.medium

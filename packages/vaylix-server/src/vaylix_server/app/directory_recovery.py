@@ -186,10 +186,7 @@ class DirectoryRecovery:
         name = self.backend.name
         if storage.group_log is None or storage.group_snapshots is None:
             if files is not None:
-                raise SettingsError(
-                    f"--backup-url cannot be used with --storage-backend {name}; "
-                    "choose `wal`, or another backend that supports clusters"
-                )
+                raise unfit_for_backup(name)
         elif name != "wal" and ends_with_placeholder(storage):
             raise unfinished_restore(self.settings.data_dir, name)
 
@@ -244,6 +241,14 @@ def read_membership(settings: Settings, backend: StorageBackend) -> ClusterState
     if stored is not None and settings.data_engine is not None:
         raise SettingsError(ENGINE_IN_CLUSTER)
     return stored
+
+
+def unfit_for_backup(backend_name: str) -> SettingsError:
+    """Return the error for a backend that cannot feed the continuous backup."""
+    return SettingsError(
+        f"--backup-url cannot be used with --storage-backend {backend_name}; "
+        "choose `wal`, or another backend that supports clusters"
+    )
 
 
 def read_backup_key(settings: Settings) -> BackupKey | None:

@@ -12,7 +12,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from vaylix_server.app.backend_marker import has_wal_files, refuse_plugin_directory
-from vaylix_server.app.directory_recovery import ENGINE_IN_CLUSTER, read_backup_key, read_membership
+from vaylix_server.app.directory_recovery import (
+    ENGINE_IN_CLUSTER,
+    read_backup_key,
+    read_membership,
+    unfit_for_backup,
+)
 from vaylix_server.app.engine_marker import refuse_other_engine
 from vaylix_server.app.unused_settings import unused_protections
 from vaylix_server.app.wire_listeners import endpoint_failure
@@ -64,7 +69,7 @@ async def check_start(settings: Settings, plugins: Plugins, refusals: Refusals) 
             await _look_up_hosts(settings, refusals)
     with refusals, suppress(OSError):
         stored = read_membership(settings, backend())
-        if backend().name == "memory" and settings.forms_cluster:
+        if backend().name == "memory" and (stored is not None or settings.forms_cluster):
             raise unfit_backend(settings)
         # Only the open storage of a plugin shows whether the cluster state is its own.
         if stored is not None and has_wal_files(settings.data_dir):
@@ -74,7 +79,8 @@ async def check_start(settings: Settings, plugins: Plugins, refusals: Refusals) 
             refuse_plugin_directory(settings.data_dir, "--storage-backend wal")
             check_key(settings)
     with refusals:
-        read_backup_key(settings)
+        if read_backup_key(settings) is not None and backend().name == "memory":
+            raise unfit_for_backup("memory")
     with refusals:
         store = None
         if (engine := choose_engine(settings, plugins)) is not None:

@@ -7,6 +7,7 @@ if it differs from its default, so an image or a template may spell out the defa
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from vaylix_server.app.directory_recovery import read_membership
@@ -80,6 +81,9 @@ def unused_setting_warnings(settings: Settings, plugins: Plugins) -> Iterator[st
 def _membership(settings: Settings, backend: StorageBackend) -> tuple[tuple[str, str] | None, bool]:
     """Return the names that a member has stored, and whether the directory could be read."""
     try:
+        # `read_membership` takes a directory that it may not enter for an empty one.
+        with suppress(FileNotFoundError):
+            os.scandir(settings.data_dir).close()
         stored = read_membership(settings, backend)
     except (OSError, ServerError):
         # As for another user than the server's. The directory may be that of a member.

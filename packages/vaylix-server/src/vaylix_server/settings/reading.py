@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, NamedTuple
 
+from vaylix_protocol import without_credentials
 from vaylix_protocol.text_files import TextFileError, read_secret, read_toml
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings._settings import Settings, settings_of
@@ -162,6 +163,8 @@ def read_configuration(
                     )
                 given[name] = _Given(value, source, rank)
                 break
+        if name not in given and flag_of(name)[2:] in table:
+            given[name] = _Given(REFUSED, "a line of the wrong type", 0)
     chosen = {*flags, *file, *given.keys() - _PRESET_SETTINGS, *(["config"] if config else [])}
     faults = list(_typos({each: environ[each] for each in unknown}, (*kinds, "config"), chosen))
     with refusals:
@@ -262,7 +265,7 @@ def _overruled(
             normalized = os.path.realpath if name == "data_dir" else str
             if normalized(own) != normalized(preset):
                 move = f"move any data from there to {own} and " if name == "data_dir" else ""
-                yield (
+                yield without_credentials(
                     f"{source} is {own}, but {variable} overrules it, as "
                     f"under the image or the systemd unit; remove that line to keep {preset}, or "
                     f"{move}set {variable}={own}"
@@ -288,7 +291,11 @@ def _parse_option(kind: Kind, name: str, text: str, source: str) -> object:
     try:
         return parse_value(kind, name, read_word(text, source))
     except ValueError as error:
-        raise SettingsError(f"invalid value {text!r} for {source}: {error}") from None
+        raise _invalid(repr(text), source, error) from None
+
+
+def _invalid(shown: str, source: str, error: ValueError) -> SettingsError:
+    return SettingsError(without_credentials(f"invalid value {shown} for {source}: {error}"))
 
 
 def _gather_protocol_options(given: dict[str, _Given], names: Iterable[str]) -> None:
@@ -311,8 +318,7 @@ def _parse(setting: dataclasses.Field[object], text: str, source: str, notes: li
     try:
         return parse_value(kind, setting.name, meant)
     except ValueError as error:
-        shown = repr(text) if setting.repr else "***"
-        raise SettingsError(f"invalid value {shown} for {source}: {error}") from None
+        raise _invalid(repr(text) if setting.repr else "***", source, error) from None
 
 
 def _meant_text(
