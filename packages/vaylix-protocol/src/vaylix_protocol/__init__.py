@@ -10,7 +10,7 @@ server, lacks.
 
 from __future__ import annotations
 
-from vaylix_protocol import commands
+from vaylix_protocol import commands, errors
 from vaylix_protocol._build import IS_COMPILED
 from vaylix_protocol._connection import (
     Connection,
@@ -89,15 +89,7 @@ from vaylix_protocol._settings import (
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol._url_secrets import without_credentials
 from vaylix_protocol.commands import *  # noqa: F403 - so that a command is listed only there
-from vaylix_protocol.errors import (
-    Aftermath,
-    CommandError,
-    ErrorCode,
-    LocalProtocolError,
-    ProtocolError,
-    RemoteProtocolError,
-    error_reply,
-)
+from vaylix_protocol.errors import *  # noqa: F403 - as above
 from vaylix_protocol.grammar import (
     COMMANDS,
     ROOT_WORDS,
@@ -126,14 +118,12 @@ __all__ = [
     "UNTIL_FREE",
     "VALUE_BYTES_MAX",
     "WAIT_MS_MAX",
-    "Aftermath",
     "AtomicResult",
     "Bool",
     "Capabilities",
     "Change",
     "Changed",
     "ClientHello",
-    "CommandError",
     "CommandSpec",
     "Compression",
     "Connection",
@@ -142,7 +132,6 @@ __all__ = [
     "ConnectionSettings",
     "CountReply",
     "Entries",
-    "ErrorCode",
     "ErrorReply",
     "Event",
     "ExecResults",
@@ -153,7 +142,6 @@ __all__ = [
     "ItemPage",
     "Items",
     "Json",
-    "LocalProtocolError",
     "Metadata",
     "Negotiation",
     "NotFound",
@@ -161,9 +149,7 @@ __all__ = [
     "Once",
     "Opcode",
     "OutputMode",
-    "ProtocolError",
     "Queued",
-    "RemoteProtocolError",
     "Reply",
     "ReplyKind",
     "Request",
@@ -188,7 +174,6 @@ __all__ = [
     "command_phrase",
     "completions",
     "decode_request",
-    "error_reply",
     "format_reply",
     "help_text",
     "make_item",
@@ -197,3 +182,4 @@ __all__ = [
     "without_credentials",
 ]
 __all__ += commands.__all__
+__all__ += errors.__all__
