@@ -489,7 +489,10 @@ def test_a_refused_login_on_the_local_socket_ends_a_pipe(tmp_path):
 
 
 @pytest.mark.parametrize("is_local", [False, True])
-@pytest.mark.parametrize("login", ["auth ann wrong", "AUTH ann", '"auth"\tann wrong'])
+@pytest.mark.parametrize(
+    "login",
+    ["auth ann wrong", "AUTH ann", "auth\tann", '"auth"\tann wrong', "auth ann a\nauth vaylix b"],
+)
 def test_after_a_refused_auth_a_pipe_runs_nothing_as_the_earlier_user(tmp_path, login, is_local):
     lines = ["set a 1", login, "set b 1", "del --prefix a --yes", "multi", "set c 1", "exec"]
     lines += ["ping", "auth vaylix vaylix", "set d 1"]

@@ -134,3 +134,9 @@ async def test_a_missing_field_neither_widens_a_deletion_nor_passes_a_check(tmp_
         assert await keys_after(server.client, "PUT txn", body) == (409, ["app", "app/db"])
         body = [operation("check-session", "app", Session=""), delete]
         assert await keys_after(server.client, "PUT txn", body) == (200, ["app/db"])
+
+
+async def test_an_error_quotes_only_the_beginning_of_a_long_value(tmp_path):
+    async with serve_http(tmp_path) as server:
+        response = await server.client.ask("PUT txn", [{"KV": {"Verb": "x" * 100_000, "Key": "k"}}])
+        assert (response.status, len(response.body)) == (400, 4096)

@@ -14,7 +14,8 @@ from vaylix_protocol import ErrorCode, without_credentials
         "//ada:h@u/n#t?e,r'2@db",
         "//ada:12/hunter2@db",
         "//ada:correct horse  hunter2@db",
-        "//: hunter2 @db",
+        "//:a hunter2 @db",
+        "//ada:1234-my hunter2@db",
         "//ada@site:h@u hunter2@db:6379/0",
         "/ada:hunter2@db",
         "//db?ssl=true&password=hunter2",
@@ -36,6 +37,8 @@ def test_only_the_scheme_of_a_url_with_a_secret_stays(rest, form):
         "syslog+tls://log:6514?ca=/ca.pem&cert=/own.pem&key=/own.key",
         "run `vaylix-client --url vaylix://db:9173 --user ada@example.org`",
         "'vaylix://db:9173' refuses 'ada@example.org'; try vaylix://HOST:PORT as a@b",
+        "s3://bucket: access denied for ada@example.org",
+        "see https://wiki.example.org: ask ada@example.org",
         "page:/search?keyword=*&design=1&passenger=2",
         "file:///backups/a@1 s3://bucket/a@1 C:/a:b@c",
         "write vaylix://[USER@]HOST[:PORT] or postgresql://USER:PASSWORD@HOST:PORT/DATABASE",
@@ -46,7 +49,7 @@ def test_a_text_without_a_secret_is_unchanged(text):
 
 
 @pytest.mark.parametrize(
-    "part", ["ab:/", "ab://x ", "a", "?a", "?", "/@", "'", "ab://x:y ", "'ab://x"]
+    "part", ["ab:/", "ab://x ", "a", "?a", "?", "/@", "'", "ab://x:y ", "'ab://x", "\\'ab:/"]
 )
 def test_a_long_text_takes_no_quadratic_time(part):
     text = "ab://" + part * (200_000 // len(part))

@@ -10,12 +10,13 @@ from typing import Final
 _START: Final = r":/(?!/\[(?i:user)|/USER:PASSWORD@)"
 _REST: Final = re.compile(
     rf"(?<=[\w+.-]{{2}}){_START}"
-    # A colon without a port begins a password, which may have spaces up to an `@`.
-    r"(?P<rest>(?:/?[^\s/:\[]*+:(?!(?:\d{1,5}|PORT)\b)(?:(?!://).){0,256}@)?\S+)"
+    # A colon without a port begins a password, which may have spaces up to an `@`. That search ends
+    # at a slash, so no two URLs search the same text.
+    r"(?P<rest>(?:/?[^\s/:\[]*+:(?!\s|(?:\d{1,5}|PORT)(?![\w-]))[^/\n]{0,256}@)?\S+)"
 )
 # A URL in quotes, whose end is known.
 _QUOTED: Final = re.compile(
-    rf"""(['"])[\w+.-]{{2,32}}{_START}(?P<rest>.{{0,512}}?\1)(?=[:;,.]?(?!\S))"""
+    rf"""(['"])(?<!\\.)[\w+.-]{{2,32}}{_START}(?P<rest>(?:\\.|(?!\1).)*+\1)(?=[:;,.]?(?!\S))"""
 )
 # The name of a parameter, unless its value is a path: `key` also names the file of a TLS key.
 _PARAMETER: Final = re.compile(r"[?&;#](?!key=(?:[/.~]|FILE))([\w.-]++)=")

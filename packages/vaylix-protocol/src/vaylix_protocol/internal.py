@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import io
+import os
 import shlex
+import stat
 import sys
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, TextIO
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "EscapingCommand",
+    "claim_empty_file",
     "draw_progress",
     "export_writer",
     "filter_stderr",
@@ -49,6 +52,18 @@ def export_writer(write: Callable[[bytearray], object]) -> Iterator[Callable[[by
 
     yield add
     write(data)
+
+
+def claim_empty_file(stream: TextIO) -> bool:
+    """Return whether the stream is an empty file, as after `>`, and make such a file private."""
+    is_empty = False
+    # The file may belong to another user, or lie on a file system without modes.
+    with suppress(OSError):
+        status = os.fstat(stream.fileno())
+        is_empty = stat.S_ISREG(status.st_mode) and not status.st_size
+        if is_empty and os.chmod in os.supports_fd:
+            os.chmod(stream.fileno(), stat.S_IRUSR | stat.S_IWUSR)  # noqa: PTH101
+    return is_empty
 
 
 def join_lines(*lines: str) -> str:

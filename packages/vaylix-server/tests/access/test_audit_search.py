@@ -76,6 +76,12 @@ async def test_a_search_names_the_events_that_a_kill_may_have_lost(tmp_path):
     ]
 
 
+async def test_the_first_start_after_an_upgrade_records_no_change_of_the_audited_keys(tmp_path):
+    await skipped_at_a_start(tmp_path, audit_keys="a/*")
+    next(tmp_path.rglob("audit.log.run")).unlink()
+    assert await skipped_at_a_start(tmp_path, audit_keys="a/*") == []
+
+
 @pytest.mark.medium
 async def test_a_search_names_each_restart_that_has_changed_the_audited_keys(tmp_path):
     for keys, count in ("a/*", 0), ("a/*", 0), (None, 1), ("a/*", 2):

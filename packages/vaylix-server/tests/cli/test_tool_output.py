@@ -49,6 +49,13 @@ def test_only_the_last_write_of_an_export_ends_with_a_whole_line(monkeypatch, va
     assert not any(each.endswith((b"}", b"\n")) for each in writes[:-1])
 
 
+def test_the_file_of_a_redirected_export_is_private(tmp_path, monkeypatch):
+    with (tmp_path / "keys.jsonl").open("w") as file, monkeypatch.context() as patch:
+        patch.setattr("sys.stdout", file)
+        _backup_export._export([(b"k", SimpleNamespace(value=b"", kind=0, expires_at_ms=0), False)])
+    assert (tmp_path / "keys.jsonl").stat().st_mode & 0o777 == 0o600
+
+
 def test_the_lines_before_an_error_are_printed(capsys):
     def fail():
         with _common.buffered_emit() as write:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import io
 import os
-import stat
 import sys
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, TextIO
@@ -15,6 +14,7 @@ from vaylix_client._base.platform import sync_file
 from vaylix_client.errors import ClientError
 from vaylix_client.shell._exit_codes import REFUSED
 from vaylix_protocol import ErrorCode
+from vaylix_protocol.internal import claim_empty_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,19 +67,10 @@ def whole_output(stream: TextIO) -> Iterator[None]:
 
     A failure empties the file again. Any other file may have further writers, and is left as it is.
     """
-    try:
-        status = os.fstat(stream.fileno())
-        is_own = stat.S_ISREG(status.st_mode) and not status.st_size
-    except OSError:
-        is_own = False
-    if not is_own:
+    if not claim_empty_file(stream):
         yield
         return
     with open(os.dup(stream.fileno()), "wb", buffering=0) as file:  # noqa: PTH123
-        if os.chmod in os.supports_fd:
-            # The file may belong to another user, or lie on a file system without modes.
-            with suppress(OSError):
-                os.chmod(file.fileno(), stat.S_IRUSR | stat.S_IWUSR)  # noqa: PTH101
         try:
             yield
             try:

@@ -74,7 +74,8 @@ class HttpError(Exception):
     """Ends a request. `refusal` is what the server records for it."""
 
     def __init__(self, status: int, text: str, refusal: ErrorReply | None = None) -> None:
-        text = without_credentials(text)
+        # The text may quote a value of the request, whose search for URLs would stall the server.
+        text = without_credentials(text[:4096])
         super().__init__(text)
         self.response = Response(status, text.encode(errors="replace"), 0, TEXT)
         self.refusal = refusal or _CODES.get(status, ErrorCode.INVALID_ARGUMENTS).reply(text)

@@ -12,7 +12,7 @@ import msgspec
 
 from vaylix_protocol import hashes
 from vaylix_protocol.exports import encode_line, value_field
-from vaylix_protocol.internal import export_writer, join_lines
+from vaylix_protocol.internal import claim_empty_file, export_writer, join_lines
 from vaylix_protocol.times import time_text
 from vaylix_server.backups.continuous.recovery.choice import choose
 from vaylix_server.backups.continuous.recovery.request import Request
@@ -175,6 +175,7 @@ def _note_existing(found: Iterator[tuple[bytes, int]]) -> None:
 def _export(found: Iterable[tuple[bytes, Entry, bool]]) -> int:
     """Print keys with their entries, or a note on those to leave out; return how many it prints."""
     count = 0
+    claim_empty_file(sys.stdout)
     with export_writer(write_escaped) as write:
         for key, entry, is_left_out in found:
             if is_left_out:
