@@ -1,4 +1,4 @@
-"""The state of a driver, and the read-only view of it that reports and monitors get."""
+"""The state of a driver, which reports and monitors read."""
 
 from __future__ import annotations
 
@@ -17,28 +17,32 @@ if TYPE_CHECKING:
     from vaylix_replication import AckProgress, RaftNode, Status
 
 
-class DriverState:
-    """The fields that `DriverStatus` shows. Only the driver changes them."""
+class DriverStatus:
+    """Answers queries about a driver as of the moment of asking. Used on the loop's thread only.
 
-    def __init__(self) -> None:
+    Only the driver changes the fields. `node`, `lead` and `backlog` are for the driver alone.
+    """
+
+    def __init__(self, times: Times, now: Callable[[], float]) -> None:
         self.node: RaftNode | None = None
-        self.node_id = ""
         self.lead: Lead | None = None
         self.backlog = Backlog()
-        self.tick_count = 0
+        # Empty before this node has joined.
+        self.node_id = ""
+        # This node has failed, has left its cluster or was closed.
         self.has_stopped = False
+        # It has stopped because its log contradicts that of the leader.
         self.has_diverged = False
+        # It applies nothing; see `Driver.pause`.
         self.is_paused = False
+        # It is paused, and also stores and answers nothing.
         self.ignores_messages = False
+        # A snapshot was installed during a pause, and its state is not loaded yet.
         self.is_state_outdated = False
-
-
-class DriverStatus:
-    """Answers queries about a driver as of the moment of asking. Used on the loop's thread only."""
-
-    def __init__(self, state: DriverState, times: Times, now: Callable[[], float]) -> None:
-        self._state = state
-        self._times = times
+        self.tick_count = 0
+        self.tick_ms = times.tick_seconds * 1000
+        # The minimum election timeout.
+        self.election_ticks_min = times.election_ticks_min
         self._now = now
 
     # The node
@@ -49,55 +53,25 @@ class DriverStatus:
 
         A node that has stopped is reported as a follower without a leader.
         """
-        node = self._state.node
+        node = self.node
         if node is None:
             return None
         status = node.status()
-        if self._state.has_stopped:
+        if self.has_stopped:
             status = msgspec.structs.replace(status, role=Role.FOLLOWER, leader_id=None, peers=())
         return status
 
     @property
-    def node_id(self) -> str:
-        """The name of this node; empty before it has joined."""
-        return self._state.node_id
-
-    @property
     def is_running(self) -> bool:
         """Whether this node takes part in a cluster."""
-        return self._state.node is not None and not self._state.has_stopped
-
-    @property
-    def has_stopped(self) -> bool:
-        """Whether this node has failed, has left its cluster or was closed."""
-        return self._state.has_stopped
-
-    @property
-    def has_diverged(self) -> bool:
-        """Whether this node has stopped because its log contradicts that of the leader."""
-        return self._state.has_diverged
-
-    @property
-    def is_paused(self) -> bool:
-        """Whether this node applies nothing; see `Driver.pause`."""
-        return self._state.is_paused
-
-    @property
-    def ignores_messages(self) -> bool:
-        """Whether this node is paused, and also stores and answers nothing."""
-        return self._state.ignores_messages
-
-    @property
-    def is_state_outdated(self) -> bool:
-        """Whether a snapshot was installed during a pause, and its state is not loaded yet."""
-        return self._state.is_state_outdated
+        return self.node is not None and not self.has_stopped
 
     # Leadership
 
     @property
     def term(self) -> int:
         """The current term; 0 before this node has joined."""
-        node = self._state.node
+        node = self.node
         return 0 if node is None else node.term
 
     @property
@@ -112,23 +86,23 @@ class DriverStatus:
     @property
     def leader_id(self) -> str | None:
         """The name of the leader, as far as it is known; quicker than `leader`."""
-        node = self._state.node
-        return None if node is None or self._state.has_stopped else node.leader_id
+        node = self.node
+        return None if node is None or self.has_stopped else node.leader_id
 
     @property
     def is_leader(self) -> bool:
         """Whether this node leads; it accepts a batch unless `Driver.is_busy`."""
-        return self._state.lead is not None
+        return self.lead is not None
 
     @property
     def is_active_leader(self) -> bool:
         """Whether this node leads, and has committed an entry of its term: it may answer then."""
-        lead = self._state.lead
+        lead = self.lead
         return lead is not None and lead.is_active
 
     def leads_in(self, term: int) -> bool:
         """Return whether this node leads, and does so in this term."""
-        lead = self._state.lead
+        lead = self.lead
         return lead is not None and lead.term == term
 
     # The log
@@ -136,7 +110,7 @@ class DriverStatus:
     @property
     def log_end(self) -> tuple[int, int]:
         """Term and index of the last entry; the greater of two pairs is that of the newer log."""
-        node = self._state.node
+        node = self.node
         if node is None:
             return 0, 0
         index = node.next_index - 1
@@ -145,20 +119,20 @@ class DriverStatus:
     @property
     def commit(self) -> int:
         """The commit index, which may be ahead of the applied state."""
-        node = self._state.node
+        node = self.node
         return 0 if node is None else node.commit
 
     @property
     def logged_version(self) -> int:
         """The state machine version under which the next entry will be applied."""
-        node = self._state.node
+        node = self.node
         return 0 if node is None else node.semantics_version
 
     @property
     def min_match_index(self) -> int:
         """Leader: the last entry that every member has; 0 on others, and while one is unknown."""
         status = self.raft
-        if status is None or self._state.lead is None:
+        if status is None or self.lead is None:
             return 0
         # A member that receives a snapshot continues after it.
         return min(
@@ -168,11 +142,11 @@ class DriverStatus:
     @property
     def commit_latency_ms(self) -> int:
         """How long the batches of this node took to their commit, on average."""
-        return self._state.backlog.latency_ms
+        return self.backlog.latency_ms
 
     def ack_progress(self) -> AckProgress | None:
         """Return how much of the log each voter has; None before this node has joined."""
-        node = self._state.node
+        node = self.node
         return None if node is None else node.ack_progress()
 
     # Time
@@ -180,18 +154,3 @@ class DriverStatus:
     def now(self) -> float:
         """Return the time, in seconds, by which the age of a run is measured."""
         return self._now()
-
-    @property
-    def tick_count(self) -> int:
-        """How many ticks have passed."""
-        return self._state.tick_count
-
-    @property
-    def tick_ms(self) -> float:
-        """How long a tick lasts."""
-        return self._times.tick_seconds * 1000
-
-    @property
-    def election_ticks_min(self) -> int:
-        """The minimum election timeout."""
-        return self._times.election_ticks_min
