@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_resp._commands import find_command
+from vaylix_resp._commands._table import find_command
 from vaylix_resp._wire.values import Error
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory

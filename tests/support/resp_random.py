@@ -15,7 +15,7 @@ import time
 
 from support.resp import Failure, encoded, words_of
 from support.resp_comparison import split
-from vaylix_resp._commands import COMMANDS
+from vaylix_resp._commands._table import COMMANDS
 
 SEED_COUNT = int(os.environ.get("VAYLIX_RESP_SEEDS", "2"))
 KEYS = ["a", "b", "c", "ab", "n", "ü", "", "k\r\n"]

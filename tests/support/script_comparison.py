@@ -12,7 +12,8 @@ import vaylix_protocol as vtp
 from support.resp import encoded
 from support.vtp2_comparison import result_of
 from vaylix_protocol.hashes import KIND, checked_pages, encode_hash
-from vaylix_resp._commands import Excerpt, find_command
+from vaylix_resp._commands._excerpt import Excerpt
+from vaylix_resp._commands._table import find_command
 from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._direct.outstanding import commands_in
 from vaylix_resp._jobs.job import Call, Script

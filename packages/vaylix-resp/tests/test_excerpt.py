@@ -6,7 +6,7 @@ import pytest
 
 from support.resp import evaluated
 from vaylix_protocol import Del, ExpireMs, Item, MSet, Persist, RevisionGuard
-from vaylix_resp._commands import Excerpt
+from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._wire.values import OK
 
 NOW_MS = 1_000_000

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from vaylix_resp._commands import COMMANDS
+from vaylix_resp._commands._table import COMMANDS
 from vaylix_resp._keyless._table import KEYLESS_COMMANDS
 from vaylix_resp._scripts import cache, messages
 

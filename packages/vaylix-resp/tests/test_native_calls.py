@@ -15,7 +15,7 @@ from support.resp import login_with, serve_resp, serve_valkey
 from support.resp_random import Commands, HashScripts, compare_servers
 from vaylix_protocol.hashes import KIND, decode_hash, encode_hash
 from vaylix_protocol.redis_keys import stored_key
-from vaylix_resp._commands import LAST_BYTES_MAX
+from vaylix_resp._commands._entries import LAST_BYTES_MAX
 from vaylix_resp._scripts import native_calls, runner
 from vaylix_resp._scripts.limits import NATIVE_VALUE_BYTES_MAX, TIMER_SECONDS
 from vaylix_resp._scripts.messages import HEADER, Batch, Outcome, Write

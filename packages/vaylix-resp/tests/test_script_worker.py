@@ -14,7 +14,7 @@ import msgspec
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_resp._commands import Excerpt
+from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._jobs import evaluation as _evaluation
 from vaylix_resp._jobs.job import ABANDONED
 from vaylix_resp._scripts import batches, cache, runner

@@ -9,7 +9,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.resp import evaluated, words_of
 from vaylix_protocol import ErrorCode, error_reply
-from vaylix_resp._commands import find_command
+from vaylix_resp._commands._table import find_command
 from vaylix_resp._jobs import evaluation as _evaluation
 from vaylix_resp._jobs import service as _service
 from vaylix_resp._jobs.batch import Limits

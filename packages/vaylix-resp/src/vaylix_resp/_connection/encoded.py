@@ -6,7 +6,7 @@ from importlib import import_module
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands import find_command
+from vaylix_resp._commands._table import find_command
 from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._connection import pipeline as _pipeline
 from vaylix_resp._direct.outstanding import commands_in
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from vaylix_resp._jobs.job import Step
     from vaylix_resp._jobs.pending import Pending
     from vaylix_resp._jobs.service import JobService
-    from vaylix_resp._keyless import Connection
+    from vaylix_resp._keyless._model import Connection
     from vaylix_resp._scripts.encoded._native import Calls, Cutter
     from vaylix_resp._scripts.runner import Scripts
     from vaylix_server.wire_protocols import CodecEvent, EncodedClient

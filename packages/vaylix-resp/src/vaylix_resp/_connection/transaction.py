@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_resp._commands import find_command
+from vaylix_resp._commands._table import find_command
 from vaylix_resp._commands.sizes import explained, over_quota
 from vaylix_resp._direct.hash_costs import is_too_slow
 from vaylix_resp._direct.translation import direct_transaction
@@ -25,10 +25,10 @@ from vaylix_server.wire_protocols import BoundedRead
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_resp._commands import Direct
+    from vaylix_resp._commands._direct import Direct
     from vaylix_resp._jobs.job import Step
     from vaylix_resp._jobs.service import Jobs
-    from vaylix_resp._keyless import Connection
+    from vaylix_resp._keyless._model import Connection
     from vaylix_resp._wire.values import Value
 
 # Passes a reply to the function that it gets, at once or later.

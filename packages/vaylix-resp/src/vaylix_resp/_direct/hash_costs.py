@@ -9,14 +9,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import port_commands as port
-from vaylix_resp._commands import FIELDS_MAX
+from vaylix_resp._commands._direct_hashes import FIELDS_MAX
 from vaylix_resp._direct.translation import MAP_COMMANDS, direct
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     import vaylix_protocol as vtp
-    from vaylix_resp._commands import Direct
+    from vaylix_resp._commands._direct import Direct
     from vaylix_server.wire_protocols import ServerStatus
 
 # Python lists a hash of this size in about a millisecond.

@@ -13,7 +13,7 @@ from vaylix_resp._wire.values import OK, QUEUED, encode
 from vaylix_server.wire_protocols import NamedRequest
 
 if TYPE_CHECKING:
-    from vaylix_resp._commands import Direct, Shape
+    from vaylix_resp._commands._direct import Direct, Shape
     from vaylix_server import Settings
     from vaylix_server.wire_protocols import Client
 

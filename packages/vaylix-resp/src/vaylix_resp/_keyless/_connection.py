@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol.clients import NAME_LENGTH_MAX
-from vaylix_resp._commands import parse_database, parse_integer, wrong_arity
+from vaylix_resp._commands._keys import parse_database
+from vaylix_resp._commands._numbers import parse_integer
+from vaylix_resp._commands._strings import wrong_arity
 from vaylix_resp._keyless._model import quoted, unknown_subcommand
 from vaylix_resp._wire.values import OK, REDIS_VERSION, Error, Status, error_of
 from vaylix_server.wire_protocols import explain_login

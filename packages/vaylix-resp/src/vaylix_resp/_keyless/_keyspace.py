@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import vaylix_protocol as vtp
 from vaylix_protocol.port_commands import Stat
 from vaylix_protocol.redis_keys import ESCAPE, PREFIXES, client_key, stored_key
-from vaylix_resp._commands import TYPE_NAMES, parse_cursor, parse_integer, plain
+from vaylix_resp._commands._direct import plain
+from vaylix_resp._commands._entries import TYPE_NAMES
+from vaylix_resp._commands._numbers import parse_cursor, parse_integer
 from vaylix_resp._commands.patterns import Pattern, checked_pattern
 from vaylix_resp._commands.sizes import over_quota, too_large
 from vaylix_resp._direct.outstanding import CLEAR_SOLE_DATABASE

@@ -6,7 +6,8 @@ from functools import cache
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands import COMMANDS, DataCommand, wrong_arity
+from vaylix_resp._commands._strings import wrong_arity
+from vaylix_resp._commands._table import COMMANDS, DataCommand
 from vaylix_resp._keyless import _clients as clients
 from vaylix_resp._keyless import _connection as connection
 from vaylix_resp._keyless import _info as info

@@ -9,13 +9,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_protocol.hashes import checked_pages
-from vaylix_resp._commands import content_of, find_command
+from vaylix_resp._commands._entries import content_of
+from vaylix_resp._commands._table import find_command
 from vaylix_resp._scripts.messages import command_words_max
 from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._wire.values import Error, error_of
 
 if TYPE_CHECKING:
-    from vaylix_resp._commands import Excerpt
+    from vaylix_resp._commands._excerpt import Excerpt
     from vaylix_resp._jobs.evaluation import TimeSlice
     from vaylix_resp._jobs.job import Script
     from vaylix_resp._scripts.messages import Arguments, Outcome, Write

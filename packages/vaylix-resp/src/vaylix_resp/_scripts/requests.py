@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands import parse_integer
+from vaylix_resp._commands._numbers import parse_integer
 from vaylix_resp._commands.sizes import too_large
 from vaylix_resp._jobs.job import Fixed, Script
 from vaylix_resp._scripts.batches import LOAD

@@ -2,7 +2,7 @@
 from collections.abc import Callable
 from typing import Protocol
 
-from vaylix_resp._commands import Entry
+from vaylix_resp._commands._entries import Entry
 
 class _Host(Protocol):
     def compile(self, source: bytes, /) -> int | bytes: ...

@@ -11,7 +11,7 @@ import struct
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands import Entries, Entry, content_of
+from vaylix_resp._commands._entries import Entries, Entry, content_of
 from vaylix_resp._scripts.calls import ENCODE, compiled, size_of, unusual_reply
 from vaylix_resp._scripts.commands import ScriptCommands
 from vaylix_resp._scripts.entries import latest_entry, writes_of
@@ -22,7 +22,7 @@ from vaylix_storage import encoded
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_resp._commands import DataCommand
+    from vaylix_resp._commands._table import DataCommand
     from vaylix_resp._scripts.interpreter import Interpreter
     from vaylix_resp._scripts.messages import Tokens
     from vaylix_resp._scripts.native_calls._native import NativeCalls
