@@ -13,8 +13,9 @@ from support.resp_random import (
     compare_servers,
     is_same,
 )
+from vaylix_protocol.redis_keys import stored_key
 from vaylix_resp._commands._excerpt import Excerpt
-from vaylix_resp._commands.databases import stored_key, with_stored_keys
+from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._wire.values import Error, Listing, Status
 
 

@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster
 from support.resp import NULL_ARRAY, Failure, RespClient, serve_resp
-from vaylix_resp._commands.databases import client_key, database_of, stored_key, with_stored_keys
+from vaylix_protocol.redis_keys import client_key, database_of, stored_key
+from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._commands.patterns import Pattern
 from vaylix_resp._keyless import _keyspace
 from vaylix_resp._wire.values import Error

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from vaylix_storage.keyspace._expiry import BLOCK_ITEMS_MAX, ExpiryIndex
+from vaylix_storage.keyspace._expiry import ExpiryIndex
+from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX
 
 
 @settings(max_examples=150, deadline=None)

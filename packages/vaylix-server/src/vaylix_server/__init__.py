@@ -8,7 +8,6 @@ from __future__ import annotations
 # Not imported from `typing`, which would delay the command's signal handlers: see `cli.entry`.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from vaylix_server.app.build_info import IS_COMPILED
     from vaylix_server.app.process import run_server
     from vaylix_server.app.server import Server, compose
     from vaylix_server.errors import PluginError, ServerError, SettingsError, StartupError
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     __version__: str
 
 __all__ = [
-    "IS_COMPILED",
     "PluginError",
     "Server",
     "ServerError",
@@ -33,7 +31,6 @@ __all__ = [
 
 # Imported lazily: the command installs its signal handlers before the slow imports.
 _LAZY_EXPORTS = {
-    "IS_COMPILED": ("app.build_info", "IS_COMPILED"),
     "PluginError": ("errors", "PluginError"),
     "Server": ("app.server", "Server"),
     "ServerError": ("errors", "ServerError"),

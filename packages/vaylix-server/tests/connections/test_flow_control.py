@@ -15,8 +15,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ConnectionSettings, Ok, Value
-from vaylix_server import IS_COMPILED
 from vaylix_server.access.passwords import verify_password
+from vaylix_server.app.build_info import IS_COMPILED
 from vaylix_server.connections import session as session_module
 from vaylix_server.connections.flow_control import (
     OUT_BYTES_MAX,

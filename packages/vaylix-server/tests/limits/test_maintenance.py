@@ -11,7 +11,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok, Value
-from vaylix_server import IS_COMPILED
+from vaylix_server.app.build_info import IS_COMPILED
 from vaylix_server.backups.dumps import service
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory

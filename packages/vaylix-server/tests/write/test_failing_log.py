@@ -11,7 +11,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.backends import OF_TEST, FailingBackend
 from vaylix_protocol import ErrorReply, Ok, Value
-from vaylix_server import IS_COMPILED
+from vaylix_server.app.build_info import IS_COMPILED
 from vaylix_server.connections.flow_control import SESSION_WEIGHT_MAX, VALUE_WEIGHT
 from vaylix_server.connections.session import Session
 from vaylix_server.hookspecs import hookimpl

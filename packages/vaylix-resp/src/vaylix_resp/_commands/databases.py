@@ -5,29 +5,12 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final
 
-from vaylix_protocol.redis_keys import (
-    ESCAPE,
-    PREFIXES,
-    client_key,
-    database_of,
-    escaped,
-    prefixed,
-    stored_key,
-)
+from vaylix_protocol.redis_keys import ESCAPE, PREFIXES, escaped, prefixed
 from vaylix_resp._commands._keys import parse_database
 from vaylix_resp._commands._table import COMMANDS
 from vaylix_resp._wire.values import Error
 
-__all__ = [
-    "EVALS",
-    "PREFIXES",
-    "client_key",
-    "database_of",
-    "escaped",
-    "is_own_name",
-    "stored_key",
-    "with_stored_keys",
-]
+__all__ = ["EVALS", "PREFIXES", "is_own_name", "with_stored_keys"]
 
 # These bound the time for one command. No list of the protocol is longer than the first.
 _KEYS_MAX: Final = 65_535

@@ -6,9 +6,8 @@ import time
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_protocol.redis_keys import DATABASE_COUNT
+from vaylix_protocol.redis_keys import DATABASE_COUNT, stored_key
 from vaylix_resp._commands._numbers import parse_integer
-from vaylix_resp._commands.databases import stored_key
 from vaylix_resp._commands.patterns import Pattern
 from vaylix_resp._commands.sizes import too_large
 from vaylix_resp._keyless._info import eviction_policy

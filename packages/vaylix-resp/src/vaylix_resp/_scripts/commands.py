@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import without_credentials
+from vaylix_protocol.redis_keys import database_of
 from vaylix_resp._commands._table import DataCommand, find_command
-from vaylix_resp._commands.databases import database_of, with_stored_keys
+from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._scripts.entries import name_of
 from vaylix_resp._scripts.interpreter import LimitError
 from vaylix_resp._scripts.messages import MOVES_MAX, Arguments, command_words_max

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._entry import Entry
 
-__all__ = ["Excerpt", "fetch_count", "keys_of", "scan_position"]
-
 # Keys that are fetched where a pattern leaves some out.
 _FILTERED_KEYS: Final = 1024
 # Only names made for it share a position in such numbers; the rest of them is left out.

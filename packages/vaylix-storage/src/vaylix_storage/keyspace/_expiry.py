@@ -18,8 +18,6 @@ from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX, SortedSet
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["BLOCK_ITEMS_MAX", "ExpiryIndex", "expiry_item"]
-
 _TIME_BYTES: Final = 8
 
 

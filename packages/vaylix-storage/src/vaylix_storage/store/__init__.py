@@ -21,10 +21,3 @@ nothing.
 log entries. To move data between a store and a server, use `Store.backup` and
 `Store.restore_backup`.
 """
-
-from vaylix_storage.store._batch import StoreBatch
-from vaylix_storage.store._dict import StoreDict
-from vaylix_storage.store._items import StoreItem, StoreSum
-from vaylix_storage.store._store import Store
-
-__all__ = ["Store", "StoreBatch", "StoreDict", "StoreItem", "StoreSum"]
