@@ -1,9 +1,13 @@
 """The values that the bytes of a segment stand for; apart, since mypyc cannot compile structs."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
+from pathlib import Path
 
 import msgspec
 
+from vaylix_storage.errors import ForeignFormatError, KeyringError, damage_at
 from vaylix_storage.format._batch import Batch, HardState
 
 
@@ -13,6 +17,20 @@ class FormatError(Exception):
 
 class VersionError(FormatError):
     """A segment of this family of formats, but of another version."""
+
+
+@contextmanager
+def header_errors(path: Path) -> Iterator[None]:
+    """Raise a malformed header, or the lack of its key, as a StorageError that names the file."""
+    try:
+        yield
+    except VersionError as error:
+        remedy = "start the release that wrote it"
+        raise ForeignFormatError(str(error), path=path, remedy=remedy) from error
+    except FormatError as error:
+        raise damage_at(path, 0, str(error)) from error
+    except KeyringError as error:
+        raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
 
 
 class Predecessor(msgspec.Struct, frozen=True, gc=False):

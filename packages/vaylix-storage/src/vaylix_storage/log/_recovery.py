@@ -44,13 +44,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage._vfs import files_are_equal, read_file
-from vaylix_storage.errors import (
-    FOREIGN_FILE_REMEDY,
-    CorruptionError,
-    ForeignFormatError,
-    KeyringError,
-    damage_at,
-)
+from vaylix_storage.errors import CorruptionError, check_timeline, damage_at
 from vaylix_storage.format._batch import HardState
 from vaylix_storage.format._segment_format import (
     HEADER_BYTES,
@@ -58,7 +52,7 @@ from vaylix_storage.format._segment_format import (
     parse_body,
     parse_header,
 )
-from vaylix_storage.format._segment_parts import Body, BodyKind, FormatError, VersionError
+from vaylix_storage.format._segment_parts import Body, BodyKind, FormatError, header_errors
 from vaylix_storage.log._catalog import (
     NameKind,
     SegmentInfo,
@@ -327,26 +321,12 @@ def read_segment_header(
     Raises CorruptionError, ForeignFormatError, KeyringError, OSError.
     """
     data = read_file(vfs, path, HEADER_BYTES)
-    try:
+    with header_errors(path):
         header, tag = parse_header(data)
-    except VersionError as error:
-        raise ForeignFormatError(
-            str(error), path=path, remedy="start the release that wrote it"
-        ) from error
-    except FormatError as error:
-        raise damage_at(path, 0, str(error)) from error
-    try:
         cipher = SegmentCipher(keyring.key(header.key_id), header.salt)
-    except KeyringError as error:
-        raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
     if cipher.header_tag(data) != tag:
         raise damage_at(path, 0, "the header of the segment was altered")
-    if header.timeline != timeline:
-        raise ForeignFormatError(
-            f"the segment belongs to another timeline ({header.timeline.hex()})",
-            path=path,
-            remedy=FOREIGN_FILE_REMEDY,
-        )
+    check_timeline("segment", path, header.timeline, timeline)
     if header.first_index != first_index:
         raise damage_at(path, 24, f"the segment begins with entry {header.first_index}")
     return SegmentInfo(path, header, cipher, FramePosition(HEADER_BYTES, 1, tag))

@@ -18,14 +18,13 @@ import msgspec
 
 from vaylix_storage._vfs import Vfs, read_file, replace_file_durably
 from vaylix_storage.errors import (
-    FOREIGN_FILE_REMEDY,
     REPAIR_REMEDY,
     RESTORE_REMEDY,
-    ForeignFormatError,
-    KeyringError,
+    check_timeline,
     damage_at,
     file_errors,
 )
+from vaylix_storage.format._segment_parts import header_errors
 from vaylix_storage.format._signed_file import BODY_OFFSET, SignedFile
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 
@@ -111,17 +110,10 @@ def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) ->
     if content is None:
         return Manifest(timeline)
     body = _FILE.decode(content, path)
-    try:
+    with header_errors(path):
         mac_key = keyring.key(body.mac_key_id)
-    except KeyringError as error:
-        raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
     _FILE.authenticate(content, mac_key, path, "was altered, or its key is another one")
-    if body.timeline != timeline:
-        raise ForeignFormatError(
-            f"the manifest belongs to another timeline ({body.timeline.hex()})",
-            path=path,
-            remedy=FOREIGN_FILE_REMEDY,
-        )
+    check_timeline("manifest", path, body.timeline, timeline)
     snapshots = tuple(_entry(row) for row in body.rows)
     if not _is_ordered(snapshots):
         raise damage_at(path, BODY_OFFSET, "the snapshots in the manifest are out of order")

@@ -19,16 +19,8 @@ from typing import TYPE_CHECKING, Final, Self
 import msgspec
 
 from vaylix_storage._vfs import sync_new_name
-from vaylix_storage.errors import (
-    FOREIGN_FILE_REMEDY,
-    REPAIR_REMEDY,
-    RESTORE_REMEDY,
-    CorruptionError,
-    ForeignFormatError,
-    KeyringError,
-    file_errors,
-)
-from vaylix_storage.format._segment_parts import FormatError, VersionError
+from vaylix_storage.errors import REPAIR_REMEDY, check_timeline, damage_at, file_errors
+from vaylix_storage.format._segment_parts import FormatError, header_errors
 from vaylix_storage.format._snapshot_format import (
     CHUNK_HEADER_BYTES,
     SECTIONS_MAX,
@@ -53,6 +45,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from vaylix_storage._vfs import File, Vfs
+    from vaylix_storage.errors import CorruptionError
     from vaylix_storage.keys._keyring import Keyring
 
 
@@ -306,36 +299,13 @@ class SnapshotReader:
         with file_errors(_CANNOT_READ, path):
             file = vfs.open(path)
             try:
-                return cls._checked(path, file, keyring, timeline, end_tag)
+                with header_errors(path):
+                    reader = cls(path, file, keyring, end_tag)
+                if timeline is not None:
+                    check_timeline("snapshot", path, reader.timeline, timeline)
             except BaseException:
                 file.close()
                 raise
-
-    @classmethod
-    def _checked(
-        cls,
-        path: Path,
-        file: File,
-        keyring: Keyring,
-        timeline: bytes | None,
-        end_tag: bytes | None,
-    ) -> Self:
-        try:
-            reader = cls(path, file, keyring, end_tag)
-        except VersionError as error:
-            raise ForeignFormatError(
-                str(error), path=path, remedy="start the release that wrote it"
-            ) from error
-        except FormatError as error:
-            raise CorruptionError(str(error), path=path, offset=0, remedy=RESTORE_REMEDY) from error
-        except KeyringError as error:
-            raise KeyringError(error.reason, path=path, remedy=error.remedy) from error
-        if timeline is not None and reader.timeline != timeline:
-            raise ForeignFormatError(
-                f"the snapshot belongs to another timeline ({reader.timeline.hex()})",
-                path=path,
-                remedy=FOREIGN_FILE_REMEDY,
-            )
         return reader
 
     def chunks(self) -> Iterator[tuple[str, bytes]]:
@@ -363,9 +333,7 @@ class SnapshotReader:
 
     def corruption(self, reason: str) -> CorruptionError:
         """Return the error to raise if the caller finds the last yielded chunk invalid."""
-        return CorruptionError(
-            reason, path=self._path, offset=self._chunk_offset, remedy=RESTORE_REMEDY
-        )
+        return damage_at(self._path, self._chunk_offset, reason)
 
     def close(self) -> None:
         """Close the file; idempotent."""
