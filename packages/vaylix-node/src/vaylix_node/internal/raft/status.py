@@ -43,7 +43,8 @@ class DriverStatus:
         self.tick_ms = times.tick_seconds * 1000
         # The minimum election timeout.
         self.election_ticks_min = times.election_ticks_min
-        self._now = now
+        # Returns the time, in seconds, by which the age of a run is measured.
+        self.now = now
 
     # The node
 
@@ -148,9 +149,3 @@ class DriverStatus:
         """Return how much of the log each voter has; None before this node has joined."""
         node = self.node
         return None if node is None else node.ack_progress()
-
-    # Time
-
-    def now(self) -> float:
-        """Return the time, in seconds, by which the age of a run is measured."""
-        return self._now()
