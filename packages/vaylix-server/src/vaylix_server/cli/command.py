@@ -25,19 +25,7 @@ from vaylix_server.cli.options import (
     server_options,
 )
 from vaylix_server.cli.protocol_flags import declared_choices
-from vaylix_server.cli.tools import (
-    OutputError,
-    audit,
-    backup,
-    cluster,
-    completion,
-    config,
-    engine,
-    keys,
-    pitr,
-    plugins,
-    storage,
-)
+from vaylix_server.cli.tools import TOOLS, OutputError
 from vaylix_server.errors import refusal
 from vaylix_server.settings import read_configuration
 from vaylix_server.system.signals import DEFERRED_SIGNALS
@@ -95,24 +83,11 @@ def _text_of(value: str | bool | tuple[str, ...]) -> str:  # noqa: FBT001 - what
 
 def root_command() -> click.Group:
     """Return the whole command: the server and the tools."""
-    tools = (
-        audit,
-        backup,
-        cluster,
-        completion,
-        config,
-        engine,
-        healthcheck,
-        keys,
-        pitr,
-        plugins,
-        storage,
-    )
     return ServerGroup(
         "vaylix",
         params=server_options(),
         callback=_serve,
-        commands={str(tool.name): tool for tool in tools},
+        commands={str(tool.name): tool for tool in (*TOOLS, healthcheck)},
         invoke_without_command=True,
         subcommand_metavar="[COMMAND ...]",
         help=DESCRIPTION,

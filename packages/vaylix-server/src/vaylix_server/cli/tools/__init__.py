@@ -12,16 +12,6 @@ from vaylix_server.cli.tools.pitr import pitr
 from vaylix_server.cli.tools.plugins import plugins
 from vaylix_server.cli.tools.storage import storage
 
-__all__ = [
-    "OutputError",
-    "audit",
-    "backup",
-    "cluster",
-    "completion",
-    "config",
-    "engine",
-    "keys",
-    "pitr",
-    "plugins",
-    "storage",
-]
+__all__ = ["TOOLS", "OutputError"]
+
+TOOLS = (audit, backup, cluster, completion, config, engine, keys, pitr, plugins, storage)
