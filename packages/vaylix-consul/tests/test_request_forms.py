@@ -136,7 +136,9 @@ async def test_a_missing_field_neither_widens_a_deletion_nor_passes_a_check(tmp_
         assert await keys_after(server.client, "PUT txn", body) == (200, ["app/db"])
 
 
-async def test_an_error_quotes_only_the_beginning_of_a_long_value(tmp_path):
+async def test_an_error_quotes_no_part_of_a_long_word(tmp_path):
     async with serve_http(tmp_path) as server:
-        response = await server.client.ask("PUT txn", [{"KV": {"Verb": "x" * 100_000, "Key": "k"}}])
-        assert (response.status, len(response.body)) == (400, 4096)
+        verb = f"redis://ann:{'hunter2' * 10_000}@db"
+        response = await server.client.ask("PUT txn", [{"KV": {"Verb": verb, "Key": "k"}}])
+        assert (response.status, b"redis" in response.body) == (400, False)
+        assert response.body.startswith(b"Request decode failed")

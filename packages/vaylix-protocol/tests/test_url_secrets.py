@@ -15,6 +15,7 @@ from vaylix_protocol import ErrorCode, without_credentials
         "//ada:12/hunter2@db",
         "//ada:correct horse  hunter2@db",
         "//:a hunter2 @db",
+        "//ada:my pa/ss@db",
         "//ada:1234-my hunter2@db",
         "//ada@site:h@u hunter2@db:6379/0",
         "/ada:hunter2@db",

@@ -11,8 +11,8 @@ _START: Final = r":/(?!/\[(?i:user)|/USER:PASSWORD@)"
 _REST: Final = re.compile(
     rf"(?<=[\w+.-]{{2}}){_START}"
     # A colon without a port begins a password, which may have spaces up to an `@`. That search ends
-    # at a slash, so no two URLs search the same text.
-    r"(?P<rest>(?:/?[^\s/:\[]*+:(?!\s|(?:\d{1,5}|PORT)(?![\w-]))[^/\n]{0,256}@)?\S+)"
+    # at the next `:/`, so no two URLs search the same text.
+    r"(?P<rest>(?:/?[^\s/:\[]*+:(?!\s|(?:\d{1,5}|PORT)(?![\w-]))(?:(?!:/).){0,256}@)?\S+)"
 )
 # A URL in quotes, whose end is known.
 _QUOTED: Final = re.compile(

@@ -110,7 +110,7 @@ async def test_a_piece_with_too_late_a_time_does_not_end_a_restore(site, monkeyp
     """A member names such a time if it lags or was frozen, and has not noticed yet."""
     position = source.NodeSource.position
 
-    def too_late(node) -> source.Position:
+    def too_late(node) -> source.LogPoint:
         return (true := position(node))._replace(time_ms=true.time_ms + 60_000)
 
     async with site.server() as client:
@@ -336,7 +336,7 @@ async def test_history_is_in_order_if_a_write_precedes_the_time_of_a_base(
 ) -> None:
     position = source.NodeSource.position
 
-    def later(node) -> source.Position:
+    def later(node) -> source.LogPoint:
         return (true := position(node))._replace(time_ms=true.time_ms + 60_000)
 
     monkeypatch.setattr(source.NodeSource, "position", later)

@@ -11,6 +11,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, without_credentials
 
 JSON: Final = b"application/json"
 TEXT: Final = b"text/plain; charset=utf-8"
+_ERROR_CHARACTERS_MAX: Final = 4096
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
@@ -75,7 +76,10 @@ class HttpError(Exception):
 
     def __init__(self, status: int, text: str, refusal: ErrorReply | None = None) -> None:
         # The text may quote a value of the request, whose search for URLs would stall the server.
-        text = without_credentials(text[:4096])
+        # A word is dropped whole, since half a URL does not show that it has a password.
+        if len(text) > _ERROR_CHARACTERS_MAX:
+            text = text[:_ERROR_CHARACTERS_MAX].rpartition(" ")[0]
+        text = without_credentials(text)
         super().__init__(text)
         self.response = Response(status, text.encode(errors="replace"), 0, TEXT)
         self.refusal = refusal or _CODES.get(status, ErrorCode.INVALID_ARGUMENTS).reply(text)

@@ -163,8 +163,9 @@ def read_configuration(
                     )
                 given[name] = _Given(value, source, rank)
                 break
-        if name not in given and flag_of(name)[2:] in table:
-            given[name] = _Given(REFUSED, "a line of the wrong type", 0)
+        if name not in given and (line := flag_of(name)[2:]) in table:
+            # The line has the wrong type.
+            given[name] = _Given(REFUSED, f"{line} in {config}", 0)
     chosen = {*flags, *file, *given.keys() - _PRESET_SETTINGS, *(["config"] if config else [])}
     faults = list(_typos({each: environ[each] for each in unknown}, (*kinds, "config"), chosen))
     with refusals:
