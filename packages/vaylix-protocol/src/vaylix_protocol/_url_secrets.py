@@ -14,9 +14,10 @@ _REST: Final = re.compile(
     # at the next `:/`, so no two URLs search the same text.
     r"(?P<rest>(?:/?[^\s/:\[]*+:(?!\s|(?:\d{1,5}|PORT)(?![\w-]))(?:(?!:/).){0,256}@)?\S+)"
 )
-# A URL in quotes, whose end is known.
+# A URL in quotes, whose end is known. Python 3.11.2 mismatches its group if that is possessive.
 _QUOTED: Final = re.compile(
-    rf"""(['"])(?<!\\.)[\w+.-]{{2,32}}{_START}(?P<rest>(?:\\.|(?!\1).)*+\1)(?=[:;,.]?(?!\S))"""
+    rf"""(['"])(?<!\\.)[\w+.-]{{2,32}}{_START}(?P<rest>(?:\\.|(?!\1)[^\\\n])*\1)"""
+    r"(?=[:;,.]?(?!\S))"
 )
 # The name of a parameter, unless its value is a path: `key` also names the file of a TLS key.
 _PARAMETER: Final = re.compile(r"[?&;#](?!key=(?:[/.~]|FILE))([\w.-]++)=")
