@@ -40,9 +40,9 @@ def exists(name: str, modules: dict[str, Path]) -> bool:
         return bool(module)
     tree = ast.parse(modules[module].read_bytes())
     bound = dict(definitions(tree))
-    star = bound.get("*")
-    if isinstance(star, ast.ImportFrom) and exists(f"{star.module}.{member}", modules):
-        return True
+    for star in (node for each, node in definitions(tree) if each == "*"):
+        if isinstance(star, ast.ImportFrom) and exists(f"{star.module}.{member}", modules):
+            return True
     # A module with `__all__` does not offer the other names that it imports.
     if isinstance(bound.get(member), ast.ImportFrom) and "__all__" in bound:
         return any(
