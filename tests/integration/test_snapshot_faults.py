@@ -169,7 +169,7 @@ SNAPSHOT_FAULTS = [
     ("rename:1", "manifest", "EIO"),
     # A start comes less far. Each snapshot syncs twice: behind its own rename, which is meant here,
     # and when an old one is removed.
-    ("fsync:11", "data", "EIO"),
+    ("fsync:13", "data", "EIO"),
 ]
 
 
@@ -281,8 +281,8 @@ def test_a_log_that_fails_beside_a_snapshot_acknowledges_nothing_more(
     [
         ("fsync:1", "backups", "EIO"),
         # A start syncs and renames less often than this.
-        ("fdatasync:6", "anything", "EIO"),
-        ("fdatasync:7", "anything", "ENOSPC"),
+        ("fdatasync:7", "anything", "EIO"),
+        ("fdatasync:8", "anything", "ENOSPC"),
         ("rename:6", "anything", "ENOSPC"),
         ("rename:7", "anything", "EIO"),
         ("pwrite64:30", "anything", "ENOSPC"),

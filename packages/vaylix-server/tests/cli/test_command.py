@@ -119,7 +119,9 @@ def test_config_show_refuses_what_a_start_refuses_in_the_same_words(
     # A start that gets past its settings changes the signal handlers of the process.
     command = [sys.executable, "-m", "vaylix_server", "--port=0", *flags.split()]
     started = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-    assert (started.returncode, started.stderr) == (shown.exit_code, shown.output)
+    # A start names only the first refusal.
+    first, *_ = shown.output.splitlines(keepends=True)
+    assert (started.returncode, started.stderr) == (shown.exit_code, first)
 
 
 def test_the_plugins_are_listed_with_their_state_and_the_names_that_they_add() -> None:
