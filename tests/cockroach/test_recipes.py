@@ -5,7 +5,8 @@ import pytest
 from integration.test_recipes import on_any_server
 from vaylix_server.testing import ServerProcess
 
-globals().update(on_any_server())
+# The mirror needs FOLLOW, which a data engine lacks.
+globals().update({name: each for name, each in on_any_server().items() if "mirror" not in name})
 
 
 @pytest.fixture(scope="module")
