@@ -86,6 +86,19 @@ async def test_the_errors_of_the_other_ports_omit_a_url(tmp_path):
         assert b"redis://..." in reply.body
 
 
+async def test_an_error_of_the_redis_port_omits_a_url_that_is_longer_than_its_quote(tmp_path):
+    url = f"redis://ada:{'hunter2' * 100}@db"
+    async with serve_resp(tmp_path) as server:
+        replies = await (await server.login()).ask_all(
+            [url],
+            ["EXPIRE", "k", "1", url],
+            ["EVAL", "return redis.call(ARGV[1])", "0", url],
+            ["EVAL", "return redis.call('GET', ARGV[1])", "0", url],
+        )
+    assert ["redis://..." in reply.text for reply in replies] == [True] * 4
+    assert "hunter" not in str(replies)
+
+
 async def test_replies_and_logs_omit_a_url_that_is_an_operand(tmp_path):
     settings = Settings(node_id="a", replication_role="leader", audit_commands=True)
     async with serve_in_memory(tmp_path, settings) as server:

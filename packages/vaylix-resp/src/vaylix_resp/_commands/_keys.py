@@ -8,7 +8,7 @@ from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._entries import TYPE_NAMES
 from vaylix_resp._commands._numbers import I64_MAX, I64_MIN, parse_integer
 from vaylix_resp._commands._strings import invalid_expire_time
-from vaylix_resp._wire.values import OK, Error, Status
+from vaylix_resp._wire.values import OK, Error, Status, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_resp._commands._entries import Entries
     from vaylix_resp._wire.values import Value
 
-_QUOTED_BYTES_MAX: Final = 128
 _SAME_KEY: Final = "ERR source and destination objects are the same"
 
 
@@ -127,8 +126,7 @@ def _failing_conditions(old_ms: int, new_ms: int) -> set[bytes]:
 def _conditions(words: Sequence[bytes]) -> set[bytes]:
     for word in words:
         if word.upper() not in (b"NX", b"XX", b"GT", b"LT"):
-            shown = word[:_QUOTED_BYTES_MAX].decode(errors="replace")
-            raise Error(f"ERR Unsupported option {shown}")
+            raise Error(f"ERR Unsupported option {quoted(word)[1:-1]}")
     conditions = {word.upper() for word in words}
     if b"NX" in conditions and len(conditions) > 1:
         raise Error("ERR NX and XX, GT or LT options at the same time are not compatible")

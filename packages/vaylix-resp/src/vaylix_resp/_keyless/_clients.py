@@ -8,8 +8,8 @@ from urllib.parse import unquote
 import vaylix_protocol as vtp
 from vaylix_protocol.clients import client_fields, listed_name
 from vaylix_resp._commands._numbers import parse_integer
-from vaylix_resp._keyless._model import quoted, unknown_subcommand
-from vaylix_resp._wire.values import Error, Text, error_of
+from vaylix_resp._keyless._model import unknown_subcommand
+from vaylix_resp._wire.values import Error, Text, error_of, quoted
 
 if TYPE_CHECKING:
     from vaylix_resp._keyless._model import Connection, Exchange

@@ -10,8 +10,8 @@ from vaylix_protocol.clients import NAME_LENGTH_MAX
 from vaylix_resp._commands._keys import parse_database
 from vaylix_resp._commands._numbers import parse_integer
 from vaylix_resp._commands._strings import wrong_arity
-from vaylix_resp._keyless._model import quoted, unknown_subcommand
-from vaylix_resp._wire.values import OK, REDIS_VERSION, Error, Status, error_of
+from vaylix_resp._keyless._model import unknown_subcommand
+from vaylix_resp._wire.values import OK, REDIS_VERSION, Error, Status, error_of, quoted
 from vaylix_server.wire_protocols import explain_login
 
 if TYPE_CHECKING:

@@ -15,8 +15,7 @@ from vaylix_resp._commands.patterns import Pattern, checked_pattern
 from vaylix_resp._commands.sizes import over_quota, too_large
 from vaylix_resp._direct.outstanding import CLEAR_SOLE_DATABASE
 from vaylix_resp._direct.translation import value_of
-from vaylix_resp._keyless._model import quoted
-from vaylix_resp._wire.values import OK, Error, Listing, error_of
+from vaylix_resp._wire.values import OK, Error, Listing, error_of, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence

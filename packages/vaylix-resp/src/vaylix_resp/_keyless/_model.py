@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_protocol import without_credentials
-from vaylix_resp._wire.values import Encoded, Error, Value, encode
+from vaylix_resp._wire.values import Encoded, Error, Value, encode, quoted
 
 if TYPE_CHECKING:
     from vaylix_server import Settings
     from vaylix_server.wire_protocols import Client, ServerStatus
-
-_QUOTED_BYTES_MAX: Final = 128
 
 # Yields requests one at a time, is sent the reply to each, and returns the reply for the client.
 Exchange: TypeAlias = Generator[vtp.Command, vtp.Reply, Value]
@@ -73,11 +70,6 @@ class KeylessCommand:
 def pre_encoded(value: Value) -> Encoded:
     """Return a long reply as bytes, so that an EXEC with thousands of them only joins them."""
     return Encoded(encode(value, 2), encode(value, 3))
-
-
-def quoted(word: bytes) -> str:
-    """Return the beginning of a client's word, for an error."""
-    return without_credentials(f"'{word[:_QUOTED_BYTES_MAX].decode(errors='replace')}'")
 
 
 def unknown_subcommand(arguments: list[bytes], offered: str) -> Error:

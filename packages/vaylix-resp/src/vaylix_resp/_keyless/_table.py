@@ -13,8 +13,8 @@ from vaylix_resp._keyless import _connection as connection
 from vaylix_resp._keyless import _info as info
 from vaylix_resp._keyless import _keyspace as keyspace
 from vaylix_resp._keyless import _reports as reports
-from vaylix_resp._keyless._model import KeylessCommand, pre_encoded, quoted, unknown_subcommand
-from vaylix_resp._wire.values import Encoded, Error, Status
+from vaylix_resp._keyless._model import KeylessCommand, pre_encoded, unknown_subcommand
+from vaylix_resp._wire.values import Encoded, Error, Status, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_protocol import without_credentials
 from vaylix_protocol.redis_keys import database_of
 from vaylix_resp._commands._table import DataCommand, find_command
 from vaylix_resp._commands.databases import with_stored_keys
 from vaylix_resp._scripts.entries import name_of
 from vaylix_resp._scripts.interpreter import LimitError
 from vaylix_resp._scripts.messages import MOVES_MAX, Arguments, command_words_max
-from vaylix_resp._wire.values import Error, Status, Value
+from vaylix_resp._wire.values import Error, Status, Value, quoted
 
 if TYPE_CHECKING:
     from vaylix_resp._commands._entries import Entries
@@ -46,8 +45,8 @@ class ScriptCommands:
             keys = command.keys(arguments)
             for key in keys:
                 if key not in self.declared:
-                    name = _quoted(name_of(key))
-                    raise LimitError(f"ERR key '{name}' was not declared; pass it in KEYS")
+                    name = quoted(name_of(key))
+                    raise LimitError(f"ERR key {name} was not declared; pass it in KEYS")
             if self._is_read_only and command.is_write:
                 return Error("ERR Write commands are not allowed from read-only scripts.")
             if self._reported is not None:
@@ -90,7 +89,7 @@ class ScriptCommands:
             case [b"PING" | b"ECHO", text]:
                 return text
         return Error(
-            f"ERR Unknown command called from script: '{_quoted(arguments[0])}'; "
+            f"ERR Unknown command called from script: {quoted(arguments[0])}; "
             "scripts have the commands on named keys, TIME, PING and ECHO"
         )
 
@@ -99,7 +98,3 @@ def time_reply(now_ms: int) -> list[bytes]:
     """Return the seconds and the microseconds with which TIME answers."""
     seconds, ms = divmod(now_ms, 1000)
     return [b"%d" % seconds, b"%d" % (ms * 1000)]
-
-
-def _quoted(name: bytes) -> str:
-    return without_credentials(name[:128].decode(errors="replace"))
