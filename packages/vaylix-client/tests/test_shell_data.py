@@ -1,5 +1,6 @@
 """What the command reads and writes for programs: JSON lines, raw values, line ends, hints."""
 
+import io
 import json
 
 import pytest
@@ -127,7 +128,8 @@ def test_a_script_that_is_cut_within_a_character_of_utf16_fails(server):
 
 
 def test_a_damaged_utf16_script_names_the_first_line_that_has_not_run(server):
-    script = f"incr n{' ' * 1000}\n".encode("utf-16-le") * 20
+    # Longer than the buffer of a file, so that some lines run before the damage is read.
+    script = f"incr n{' ' * io.DEFAULT_BUFFER_SIZE}\n".encode("utf-16-le") * 3
     result = on(server, "-q", stdin=b"\xff\xfe" + script + b"\x00\xd8" + script)
     assert f"before line {int(server.store.values[b'n']) + 1};" in result.stderr
 

@@ -78,8 +78,10 @@ def test_a_scan_makes_no_call_for_a_key_that_it_need_not_examine(data, pattern):
     profile = cProfile.Profile(builtins=False)
     keys = profile.runcall(list, data.store.scan(pattern))
     assert len(keys) == (111 if pattern else len(data))
+    # Python 3.15 counts built-in functions all the same; their `code` is a name.
+    calls = sum(each.callcount for each in profile.getstats() if not isinstance(each.code, str))
     # The generator is resumed for each key that it yields.
-    assert sum(each.callcount for each in profile.getstats()) - len(keys) < len(data)
+    assert calls - len(keys) < len(data)
 
 
 def test_expired_keys_are_left_out_before_they_are_freed(tmp_path):
