@@ -99,6 +99,16 @@ async def test_each_user_but_the_administrator_can_change_its_method(issuer):
 
 
 @pytest.mark.medium
+async def test_only_another_method_ends_the_logins_of_a_user(issuer):
+    async with issuer.serve() as server:
+        pod = await server.login("pod", issuer.token())
+        await server.change(vtp.AlterUserPassword("pod", "token"))
+        assert await pod.ask(SET) == OK
+        await server.change(vtp.AlterUserPassword("pod", "certificate"))
+        assert (await pod.ask(SET)).code == REQUIRED
+
+
+@pytest.mark.medium
 async def test_a_request_without_a_token_and_reset_return_to_the_certificate(issuer):
     web, admin = issuer.context("web"), f"vaylix:{PASSWORD}"
     async with issuer.serve() as server:
