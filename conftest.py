@@ -87,6 +87,12 @@ def collector_off() -> Iterator[None]:
     gc.enable()
 
 
+@pytest.fixture
+def whole_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the requests of one read together: a busy machine could end a time slice among them."""
+    monkeypatch.setattr("vaylix_server.connections.session.SLICE_SECONDS", 3600)
+
+
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Run a test that is a coroutine function on an event loop of its own."""
     function = pyfuncitem.obj

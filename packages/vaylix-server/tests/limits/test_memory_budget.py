@@ -137,13 +137,12 @@ async def test_connections_without_a_login_do_not_crowd_out_a_user():
 
 
 @pytest.fixture
-def small_budget(monkeypatch):
+def small_budget(monkeypatch, whole_runs):
     """Connections may hold 750 000 bytes."""
     monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 1_000_000)
     # So that the order of evictions does not depend on the speed of the machine.
     monkeypatch.setattr(throttle, "STALL_SECONDS", 3600)
     monkeypatch.setattr(throttle, "PERMIT_IDLE_SECONDS", 0)
-    monkeypatch.setattr("vaylix_server.connections.session.SLICE_SECONDS", 3600)
 
 
 def frame(client, command, number=1):

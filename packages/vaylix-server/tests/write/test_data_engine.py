@@ -271,6 +271,7 @@ async def test_an_engine_that_is_away_is_named_and_found_again_without_clients(
 
 
 @pytest.mark.parametrize("error", [OutcomeUnknownError("cut off"), ZeroDivisionError("a defect")])
+@pytest.mark.usefixtures("whole_runs")
 async def test_a_break_in_the_commit_leaves_writes_in_doubt(
     tmp_path: Path, error: Exception
 ) -> None:

@@ -19,6 +19,8 @@ from vaylix_storage import Entry
 
 WITH_ENGINE = Settings(data_engine="in-memory", data_engine_url="anywhere", disable_auth=True)
 
+pytestmark = pytest.mark.usefixtures("whole_runs")
+
 
 async def pipelined(client: WireClient, commands: Sequence[vtp.Command]) -> list[vtp.Reply]:
     """Send the commands in one write, so that they are one run."""

@@ -73,6 +73,7 @@ async def test_a_linearizable_read_behind_a_failed_write_shares_its_error(tmp_pa
         assert isinstance(await client.ask(vtp.Read((b"n",))), vtp.Items)
 
 
+@pytest.mark.usefixtures("whole_runs")
 async def test_everything_under_way_is_answered_when_the_log_fails(tmp_path: Path) -> None:
     backend = FailingBackend()
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[backend]) as server:
@@ -183,6 +184,7 @@ async def test_a_write_that_waits_for_the_disk_counts_as_slow(tmp_path: Path) ->
 MILLISECONDS = vtp.TimeUnit.MILLISECONDS
 
 
+@pytest.mark.usefixtures("whole_runs")
 async def test_time_stands_still_for_a_batch_that_is_being_synced(tmp_path: Path) -> None:
     """A key that dies meanwhile is there for everybody, or else it could be seen to live again."""
     backend = FailingBackend()
