@@ -220,7 +220,9 @@ def watch_them_die(
     return slowest[False], slowest[True]
 
 
+# Without the native modules, recording the expiries for watches does hold up the clients.
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_keys_that_all_die_in_one_second_vanish_at_once_and_hold_up_nobody(
     tmp_path: Path,
 ) -> None:
