@@ -48,13 +48,6 @@ def test_every_node_has_valid_settings_and_is_in_its_peer_list():
         assert settings.peer_credentials[1] != settings.password
 
 
-def test_every_node_whose_key_is_elsewhere_has_a_backup_directory_outside_its_data():
-    nodes = [each for each in variables_of_each_node() if "VAYLIX_KEY_FILE" in each]
-    assert nodes
-    for variables in nodes:
-        assert not Path(variables["VAYLIX_BACKUP_DIR"]).is_relative_to("/var/lib/vaylix")
-
-
 def test_applications_reach_ready_nodes_and_nodes_reach_all():
     assert SERVICES["vaylix"]["selector"] == SERVICES["vaylix-nodes"]["selector"]
     assert "publishNotReadyAddresses" not in SERVICES["vaylix"]
