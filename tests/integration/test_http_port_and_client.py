@@ -18,6 +18,7 @@ from vaylix_client.tools import find_holder, run
 from vaylix_consul import _writes
 from vaylix_protocol import UNTIL_FREE, Selector, Tag
 from vaylix_server import Settings, compose
+from vaylix_server.app.build_info import IS_COMPILED
 from vaylix_server.waits import lock_offers
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
@@ -93,6 +94,7 @@ async def test_a_session_and_the_queue_of_clients_do_not_starve_each_other(tmp_p
             await (await second).release()
 
 
+@pytest.mark.skipif(IS_COMPILED, reason="methods of compiled classes cannot be replaced")
 async def test_a_session_pauses_between_attempts_during_an_offer_to_a_waiter(tmp_path, monkeypatch):
     times, make_fail = [], lock_offers.make_fail
 

@@ -30,6 +30,9 @@ class Input(io.RawIOBase):
         return self.lines.readinto(buffer)
 
 sys.stdin = io.TextIOWrapper(io.BufferedReader(Input()))
+# msgspec 0.19 loads json itself.
+import msgspec
+sys.modules.pop("json", None)
 before = set(sys.modules)
 from vaylix_client._entry import main
 try:
