@@ -273,7 +273,6 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.smoke
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_a_cluster_with_default_flags_upgrades_without_an_error(release: Path, tmp_path: Path):
     old, new, ports = old_and_new(release, tmp_path)
@@ -303,7 +302,6 @@ def test_a_cluster_with_default_flags_upgrades_without_an_error(release: Path, t
 
 
 @pytest.mark.long
-@pytest.mark.smoke
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path: Path) -> None:
     old, new, ports = old_and_new(release, tmp_path)
@@ -413,7 +411,6 @@ def test_a_node_is_not_ready_while_the_old_leader_holds_an_older_version(release
 
 
 @pytest.mark.long
-@pytest.mark.smoke
 @pytest.mark.parametrize("commit", [TOO_OLD], ids=lambda commit: commit[:7])
 def test_an_older_release_is_refused_and_loses_nothing(release: Path, tmp_path: Path) -> None:
     old, new, _ = old_and_new(release, tmp_path)

@@ -343,7 +343,7 @@ async def test_a_dial_that_an_auth_overtakes_uses_its_login(tmp_path, monkeypatc
         assert (await asked)["username"] == "bob"
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_the_shell_follows_a_failover_after_a_change_of_its_own_password(tmp_path):
     async with LocalCluster(tmp_path, disable_auth=False) as cluster:
         leader, *_ = await cluster.roles()

@@ -99,7 +99,7 @@ async def test_refused_changes_are_counted_and_those_that_succeed_are_all_record
     assert counted(tmp_path).get(("ann", "memory", "CREATE_ROLE", DENIED), 0) == omitted
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_logins_with_ever_new_names_count_as_one_and_hide_no_user(tmp_path):
     # On a busy machine, the hashes of all attempts take longer than the default time for a login.
     settings = Settings(slow_command_threshold_ms=1, handshake_timeout_seconds=300)

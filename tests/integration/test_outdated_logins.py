@@ -120,6 +120,7 @@ async def test_a_pool_logs_in_soon_after_its_node_has_caught_up(tmp_path, monkey
             assert await pool.whoami()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("is_right", [True, False])
 async def test_a_watch_lasts_until_a_current_node_decides(tmp_path, monkeypatch, kind, is_right):

@@ -269,6 +269,7 @@ async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(
         await leader.connect()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("withdraws", [False, True])
 async def test_a_node_that_stops_after_a_reload_undoes_no_later_change(
     tmp_path, monkeypatch, withdraws

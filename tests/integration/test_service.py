@@ -82,7 +82,7 @@ def test_the_unit_starts_a_server_with_settings_that_exist(tmp_path: Path) -> No
     assert "VAYLIX_DATA_DIR overrules it" in result.stderr
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_the_unit_reloads_file_and_password_and_fails_for_a_wrong_file(
     tmp_path: Path, manager: socket.socket
 ) -> None:

@@ -77,7 +77,7 @@ with ServerProcess(data) as server, server.admin() as client:
 """
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.skipif(not IS_NATIVE, reason="VAYLIX_PURE is set")
 def test_a_command_in_python_alone_works_beside_the_native_path(tmp_path):
     sources = tmp_path / "sources"

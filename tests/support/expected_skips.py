@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-# Such a test must be quick: only those run with native modules and without mypyc.
+# Such a test must be quick or long: CI runs the medium tests only with mypyc.
 WITH_MYPYC = ("compiled classes cannot be replaced", "compiled classes cannot be profiled")
 EXPECTED = [
     *WITH_MYPYC,

@@ -137,7 +137,7 @@ async def test_a_node_of_the_last_release_is_searched_and_gets_a_note():
     ]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(("output", "factor"), [("table", 12), ("json", 3), ("jsonl", 4)])
 def test_the_memory_of_a_report_is_in_proportion_to_its_output(
     tmp_path, monkeypatch, output, factor

@@ -395,6 +395,7 @@ class StoppedBetweenStepsOnly(CompactionModel):
         """Not a rule any more."""
 
 
+@pytest.mark.long
 @pytest.mark.skipif(
     IS_COMPILED, reason="it replaces a method, and those of compiled classes cannot be replaced"
 )

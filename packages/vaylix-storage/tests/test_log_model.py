@@ -225,6 +225,7 @@ class StoppedBetweenStepsOnly(LogModel):
         """Not a rule any more."""
 
 
+@pytest.mark.long
 @pytest.mark.skipif(
     IS_COMPILED, reason="it replaces a method, and those of compiled classes cannot be replaced"
 )

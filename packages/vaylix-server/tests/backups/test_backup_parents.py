@@ -23,6 +23,7 @@ from vaylix_server.backups.continuous.files import Genesis
 pytestmark = pytest.mark.medium
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["grown", "restored"])
 async def test_a_cluster_keeps_its_parent_when_its_first_node_is_replaced(site, way) -> None:
     async with site.server() as client:

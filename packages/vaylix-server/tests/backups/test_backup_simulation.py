@@ -88,6 +88,8 @@ BUGS = {
 }
 
 
+@pytest.mark.long
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
     owner, name, replacement, seed, rule = BUGS[bug]
@@ -97,6 +99,8 @@ def test_a_planted_bug_is_found(bug, monkeypatch) -> None:
             simulate(each, monkeypatch)
 
 
+@pytest.mark.long
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("owner", "name", "replacement", "rule"),
     [

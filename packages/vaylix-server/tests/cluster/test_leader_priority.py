@@ -90,7 +90,7 @@ def test_the_lead_goes_to_the_highest_priority_in_one_election_and_stays():
     simulate(scenario)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_node_that_fails_whenever_it_leads_waits_ever_longer():
     async def scenario(world):
         async with prioritized(world, 1, 1, 5) as (*_, preferred):
@@ -138,7 +138,7 @@ def test_a_voter_that_lags_waits_and_does_not_keep_the_next_best_from_leading():
     simulate(scenario)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_preferred_node_whose_disk_stutters_again_hands_over_again():
     async def scenario(world):
         async with prioritized(world, 5, 1, 1) as (preferred, *_):
