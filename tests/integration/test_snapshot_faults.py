@@ -24,6 +24,7 @@ from vaylix_server.testing import ServerProcess, SocketClient
 DEADLINE_SECONDS = 60
 KEYS = 20
 DUMP = "nightly/all.json"
+RUN_STAGING = "audit.log.run.tmp"
 REMEDY = "free some space or repair the disk, then try again"
 
 
@@ -43,6 +44,7 @@ def paths_of(target: str, data: Path) -> list[Path]:
         "segment": [data / "wal" / f"active-{index}.wal" for index in indexes],
         "next segment": [data / "wal" / "next.tmp"],
         "backups": [data / "backups" / "nightly"],
+        "audit run": [data / RUN_STAGING],
         "anything": [],
     }
     return targets[target]
@@ -111,9 +113,11 @@ def check_restart(data: Path, counts: set[int]) -> None:
         assert int(value.data) in counts
         for number in range(KEYS):
             assert client.ask(vtp.Get(b"k%d" % number)) == Value(b"v%d" % number * 200)
-        assert not list(data.rglob("*.tmp"))
+        # A fault in a stop can leave that file, and the next stop replaces it.
+        assert set(data.rglob("*.tmp")) <= {data / RUN_STAGING}
         assert client.ask(vtp.Save()) == Ok()
         assert stop_quietly(server) == 0
+    assert not list(data.rglob("*.tmp"))
 
 
 class BackgroundWriter(threading.Thread):
@@ -324,3 +328,16 @@ def test_a_backup_that_fails_leaves_a_whole_one_and_the_server_goes_on(
         faults = len(injected(tmp_path))
         assert stop_quietly(server) == 0 or len(injected(tmp_path)) > faults
     check_restart(data, {2})
+
+
+def test_a_stop_that_cannot_be_noted_for_the_audit_log_loses_nothing(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    with ServerProcess(data) as server, server.admin() as client:
+        fill(client)
+        server.kill()
+    # After the kill, the file already says that a server runs, so the start leaves it alone.
+    with faulty_server(tmp_path, "rename:1", "audit run") as server, server.admin() as client:
+        assert client.ask(vtp.Incr(b"beside")) == vtp.Integer(1)
+        assert stop_quietly(server) == 0
+    assert (data / RUN_STAGING).exists()
+    check_restart(data, {1})
