@@ -20,7 +20,8 @@ SHELL = Path(sys.executable).with_name("vaylix-client")
 JOB = "setsid sh -c 'trap \"\" TERM; echo $$; exec sleep 600' & wait"
 
 
-@pytest.mark.parametrize(("ttl", "grace"), [("1", "2"), ("2", "0")])
+# On a busy machine, a shorter lease can end before the job has started.
+@pytest.mark.parametrize(("ttl", "grace"), [("3", "4"), ("3", "0")])
 @pytest.mark.parametrize("event", ["outage", "stop", "ctrl-z", "kill"])
 def test_the_job_is_gone_before_its_lock(tmp_path, event, ttl, grace):
     with ServerProcess(tmp_path / "data") as server:

@@ -131,7 +131,7 @@ class _Supervisor:
                 signal.signal(number, self._on_signal)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED)
         self._received_at.clear()
-        if self._now() >= self._valid_until:
+        if not self._is_covered():
             return _LOCK_LOST
         # Ctrl-Z stops the whole process group, but not the descendants that have left it.
         inherited = {number: signal.signal(number, signal.SIG_IGN) for number in _OF_JOB_CONTROL}
@@ -166,7 +166,7 @@ class _Supervisor:
 
     def _is_covered(self) -> bool:
         if self._now() >= self._valid_until:
-            # After a pause of this process, a renewal may be waiting in the channel.
+            # If this process was paused or slow to start, a renewal may be waiting in the channel.
             self._poll(0)
         return self._now() < self._valid_until
 
@@ -190,6 +190,9 @@ class _Supervisor:
             self._channel = None
             self._kill_at = min(self._now() + _ORPHAN_GRACE_SECONDS, self._kill_at)
         for number, valid_until in MESSAGE.iter_unpack(data):
+            if number and not self._job:
+                # The signal would end the job before that has a handler, so the job is not started.
+                sys.exit(128 + number)
             self._valid_until = valid_until
             self._kill_at = max(self._kill_at, valid_until + self._grace_seconds)
             if number and self._exit_code is None and not self._job_has(number):
