@@ -77,7 +77,9 @@ class RacingProgram(Program):
             result = await self.node.ask(vtp.Atomic((vtp.RevisionGuard(key, 0),), (write,), None))
             if result.succeeded:
                 break
-            wait = vtp.Wait(1500, (vtp.Selector(key, result.items[0].tag),))
+            # During an offer the guard fails on a free lock. No key has the tag (0, 1), so the
+            # program then tries again immediately, as the released clients do.
+            wait = vtp.Wait(1500, (vtp.Selector(key, vtp.Tag(result.items[0].revision, 1)),))
             while not (await self.node.ask(wait)).positions:
                 pass
         lease = _Lease(result.revision)
