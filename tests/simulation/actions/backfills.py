@@ -7,7 +7,7 @@ import json
 from simulation import invariants, restores
 from simulation.actions.backups import write_filler
 from simulation.actions.registry import action, skip_unless
-from simulation.node import tool
+from simulation.node import waiting_tool
 from simulation.reached import State, reach
 from simulation.rules import eventually, require
 from simulation.timeouts import timeouts
@@ -91,6 +91,6 @@ async def _new_write_is_backed_up(site, seconds):
     value = str(next(site.numbers))
     await site.tell_leader(f"set probe {value}")
     await asyncio.sleep(seconds)
-    export = tool("backup", "export", *site.backup_flags, "--prefix", "probe")
+    export = await waiting_tool("backup", "export", *site.backup_flags, "--prefix", "probe")
     found = {line["key"]: line["value"] for line in map(json.loads, export.splitlines())}
     require(found.get("probe") == value, "a backfill delays no new write", found, "not", value)
