@@ -16,7 +16,7 @@ from pathlib import Path
 import vaylix_protocol as vtp
 from simulation.rules import ViolationError, expect, fail_scenario, require
 from simulation.world.loop import clock_offsets, current_process, loop, unix_time
-from vaylix_server.telemetry.sampling import RECORDS_PER_KIND_MAX
+from vaylix_server.telemetry.sampling import RECORDS_MAX, RECORDS_PER_KIND_MAX
 
 RULE = "each login and administrative change has its audit record"
 # The event of each command, also of a refused one.
@@ -80,20 +80,25 @@ class _Event:
         ]
 
     def may_be_counted(self, records):
-        """Return whether equal events from its host had used up the records of the period."""
+        """Return whether the records of the period were used up, for its host or in all."""
         if self.kind != "auth" and self.fields.get("error_code") is None:
             return False
         host = self.peer.rpartition(":")[0]
         # The period is monotonic, so its records may have the times of a clock that was wrong.
         periods = [(self.sent_at + by - 61, self.answered_at + by + 0.001) for by in self.offsets]
-        count = sum(
-            any(first <= each["timestamp_ms"] / 1000 <= last for first, last in periods)
-            and self.fields.items() <= each.items()
-            for (kind, peer), listed in records.items()
-            if kind == self.kind and peer.startswith(f"{host}:")
+        recent = [
+            each
+            for listed in records.values()
             for each in listed
+            if any(first <= each["timestamp_ms"] / 1000 <= last for first, last in periods)
+        ]
+        count = sum(
+            each["event_type"] == self.kind
+            and each["peer"].startswith(f"{host}:")
+            and self.fields.items() <= each.items()
+            for each in recent
         )
-        return count >= RECORDS_PER_KIND_MAX
+        return count >= (RECORDS_PER_KIND_MAX if len(recent) < RECORDS_MAX else 1)
 
 
 # By the process of the server.
