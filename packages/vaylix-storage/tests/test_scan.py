@@ -44,36 +44,11 @@ def scan_all(
 
 
 def colliding_keys(count: int) -> list[bytes]:
-    """Return keys with the same CRC-32: the CRC is linear, so four bytes can undo any change."""
-    keys = []
-    target = crc32(b"collide")
-    for number in range(count):
-        prefix = b"%08d" % number
-        base = crc32(prefix + bytes(4))
-        columns = [crc32(prefix + (1 << bit).to_bytes(4, "little")) ^ base for bit in range(32)]
-        keys.append(prefix + _solve(columns, base ^ target).to_bytes(4, "little"))
-    assert {crc32(key) for key in keys} == {target}
+    """Return keys with the same CRC-32, which all texts have that end in their own CRC-32."""
+    prefixes = (b"%08d" % number for number in range(count))
+    keys = [prefix + crc32(prefix).to_bytes(4, "little") for prefix in prefixes]
+    assert len({crc32(key) for key in keys}) == 1
     return keys
-
-
-def _solve(columns: list[int], wanted: int) -> int:
-    """Return which columns XOR to `wanted`, as a bit mask: elimination over GF(2)."""
-    rows = [(column, 1 << bit) for bit, column in enumerate(columns)]
-    solution = 0
-    for bit in reversed(range(32)):
-        pivot = next((row for row in rows if row[0] >> bit & 1), None)
-        if pivot is None:
-            continue
-        rows.remove(pivot)
-        rows = [
-            (value ^ pivot[0], mask ^ pivot[1]) if value >> bit & 1 else (value, mask)
-            for value, mask in rows
-        ]
-        if wanted >> bit & 1:
-            wanted ^= pivot[0]
-            solution ^= pivot[1]
-    assert wanted == 0
-    return solution
 
 
 CROWD = colliding_keys(2500)
