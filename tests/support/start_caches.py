@@ -10,15 +10,19 @@ import hashlib
 import importlib.metadata
 import itertools
 import sys
-from types import SimpleNamespace
+from importlib.metadata import Distribution
+from types import ModuleType, SimpleNamespace
 
+import pluggy
 from cryptography.hazmat.primitives.kdf import argon2
 
 _Argon2id = argon2.Argon2id
 _entry_points = importlib.metadata.entry_points
 _installed_entry_points = functools.cache(_entry_points)
 _INITIAL_PATH = sys.path.copy()
+_parse_hookimpl_opts = pluggy.PluginManager.parse_hookimpl_opts
 _correct = set()
+_no_hooks = set()
 
 
 @functools.cache
@@ -51,10 +55,26 @@ def cached_entry_points(**selection):
     return search(**selection)
 
 
+def cached_hookimpl_opts(manager, plugin, name):
+    """Remember which names of a module are no hooks: pluggy inspects each name at each start."""
+    if not isinstance(plugin, ModuleType):
+        return _parse_hookimpl_opts(manager, plugin, name)
+    attribute = manager.project_name, plugin, name
+    if attribute in _no_hooks:
+        return None
+    options = _parse_hookimpl_opts(manager, plugin, name)
+    if options is None:
+        _no_hooks.add(attribute)
+    return options
+
+
 # Before the packages import these names.
 argon2.Argon2id = CachedArgon2id
 hashlib.scrypt = functools.cache(hashlib.scrypt)
 importlib.metadata.entry_points = cached_entry_points
+# Each use of the name would parse the package's metadata, which include its README.
+Distribution.name = property(functools.cache(Distribution.name.fget))
+pluggy.PluginManager.parse_hookimpl_opts = cached_hookimpl_opts
 
 from vaylix_server.access import passwords  # noqa: E402
 
