@@ -99,6 +99,7 @@ async def test_an_error_of_the_redis_port_omits_a_url_that_is_longer_than_its_qu
     assert "hunter" not in str(replies)
 
 
+@pytest.mark.medium
 async def test_replies_and_logs_omit_a_url_that_is_an_operand(tmp_path):
     settings = Settings(node_id="a", replication_role="leader", audit_commands=True)
     async with serve_in_memory(tmp_path, settings) as server:

@@ -641,6 +641,7 @@ async def test_a_rewrap_of_a_copy_leaves_the_key_of_a_running_server_alone(data,
     assert run(*call("keys rewrap", data, f"--key-file={key}")).code == 0
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("config")
 def test_a_rewrap_keeps_the_old_key_of_a_file_that_other_directories_share(data, tmp_path, run):
     copy = shutil.copytree(data, tmp_path / "copy")

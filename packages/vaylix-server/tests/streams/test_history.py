@@ -88,6 +88,7 @@ def by_key(updates) -> list:
     ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(6))
 def test_nodes_that_free_keys_at_other_times_have_one_history_that_mirrors_the_table(seed):
     chance, now, mirror, iterator, kinds = random.Random(seed), 0, {}, None, set()
