@@ -49,7 +49,7 @@ async def test_a_cache_evicts_through_a_follower_and_after_a_failover(tmp_path):
         assert await leader.ask(vtp.Get(b"c/sessions/ann")) == vtp.Value(b"v")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.skipif(not IS_NATIVE, reason="VAYLIX_PURE is set")
 @pytest.mark.parametrize("fails_over", [False, True], ids=["first fill", "failover"])
 async def test_a_node_that_begins_to_evict_keeps_the_keys_that_it_serves(

@@ -234,6 +234,7 @@ async def test_a_silent_server_is_noticed_by_its_missing_beats(kind, tmp_path, m
             assert brief(await update) == [("put", "n", b"1")]
 
 
+@pytest.mark.long
 @both
 async def test_watches_poll_without_a_history_and_stream_once_there_is_one(kind, tmp_path):
     with ServerProcess(tmp_path / "data", "--watch-history-bytes=0") as server:
@@ -257,6 +258,7 @@ async def test_watches_poll_without_a_history_and_stream_once_there_is_one(kind,
                     state = following(watch)
 
 
+@pytest.mark.long
 @both
 async def test_a_watch_outlasts_a_change_of_its_password_only_with_auth(
     kind, tmp_path, monkeypatch
@@ -282,6 +284,7 @@ async def test_a_watch_outlasts_a_change_of_its_password_only_with_auth(
                 await state
 
 
+@pytest.mark.long
 async def test_a_change_wakes_only_its_own_watch_at_a_server_without_a_history(tmp_path):
     with ServerProcess(tmp_path / "data", "--watch-history-bytes=0") as server:
         async with await connect(url_at(server)) as client:

@@ -22,7 +22,7 @@ from vaylix_protocol import Ok, Value
 from vaylix_protocol.grammar import parse_command
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient
 
-pytestmark = [pytest.mark.long, pytest.mark.smoke]
+pytestmark = pytest.mark.long
 
 KEYS = (b"a", b"b")
 # A leader must not lose its leadership because the machine is busy.
@@ -41,6 +41,7 @@ def wait_until_same(cluster: ClusterProcesses, name: str, final: list[vtp.Reply]
         assert client.ask_all([vtp.Get(key) for key in KEYS]) == final
 
 
+@pytest.mark.smoke
 def test_nodes_work_over_mutual_tls_and_an_operator_chooses_the_leader(tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("127.0.0.1")
@@ -113,6 +114,7 @@ def test_a_new_cluster_never_asks_for_an_upgrade(tmp_path: Path) -> None:
                         waiting.remove(name)
 
 
+@pytest.mark.smoke
 def test_a_node_that_has_lost_its_directory_is_refused(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, *TIMES) as cluster:
         lost = next(name for name in cluster.nodes if name != cluster.wait_for_leader())
@@ -129,6 +131,7 @@ def test_a_node_that_has_lost_its_directory_is_refused(tmp_path: Path) -> None:
             assert client.ask(vtp.Set(b"k", b"1")) == Ok()
 
 
+@pytest.mark.smoke
 def test_a_standalone_server_with_data_cannot_bootstrap_with_others(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "n1") as server, server.admin() as client:
         assert client.ask(vtp.Set(b"k", b"1")) == Ok()
@@ -144,6 +147,7 @@ def test_a_standalone_server_with_data_cannot_bootstrap_with_others(tmp_path: Pa
         assert client.ask(vtp.Get(b"k")) == Value(b"1")
 
 
+@pytest.mark.smoke
 def test_a_standalone_server_becomes_a_single_node_cluster_with_its_data(tmp_path: Path) -> None:
     small_log = ("--wal-segment-size-bytes=65536", "--wal-retain-segments=0")
     with ServerProcess(tmp_path / "n1", *small_log) as server, server.admin() as client:
@@ -173,6 +177,7 @@ def test_a_standalone_server_becomes_a_single_node_cluster_with_its_data(tmp_pat
         assert dict(client.ask(vtp.ShowCluster()).pairs)[b"member.n1.voter"] == b"true"
 
 
+@pytest.mark.smoke
 def test_clients_find_the_leader_and_follow_it(tmp_path: Path) -> None:
     """Only what has certainly not happened is repeated: each counter is as high as was said."""
     with ClusterProcesses(tmp_path, *TIMES) as cluster:
@@ -294,6 +299,7 @@ def oldest_entry(client: SocketClient) -> int:
     return int(dict(client.ask(vtp.Info()).pairs)[b"persistence.oldest_retained_sequence"])
 
 
+@pytest.mark.smoke
 def test_a_leader_shows_no_key_after_its_expiry(tmp_path):
     with (
         ClusterProcesses(tmp_path, count=1) as cluster,

@@ -52,7 +52,7 @@ class Typist:
         os.close(self._terminal)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("shell", SHELLS)
 def test_the_tab_key_completes_tools_and_flags(tmp_path, shell):
     if shutil.which(shell) is None:

@@ -66,7 +66,7 @@ def shell(url, *words, wrapper=(), **streams):
     return subprocess.run([*wrapper, SHELL, "--url", url, *words], check=False, **streams)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_the_shell_moves_a_large_dump_with_a_bar_only_on_a_terminal(url, client, tmp_path):
     path, (screen, terminal) = tmp_path / "dump", pty.openpty()
     with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb") as errors:

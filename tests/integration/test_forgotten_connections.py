@@ -140,6 +140,7 @@ async def test_a_forgotten_connection_with_tls_is_replaced(tmp_path, issuer, mon
                 assert await count_all(clients) == [2] * len(KINDS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["asyncio", "blocking"])
 async def test_a_watch_and_the_wait_for_a_lock_go_on(tmp_path, kind, monkeypatch):
     monkeypatch.setattr("vaylix_client._commands.watches.GRACE_SECONDS", 1.0)

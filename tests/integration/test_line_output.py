@@ -108,6 +108,7 @@ def test_an_export_to_a_terminal_is_escaped_and_the_same_json(client, sh):
     assert json.loads(line) == {"key": ODD, "value": ODD}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "script",
     [

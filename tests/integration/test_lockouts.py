@@ -102,6 +102,7 @@ async def test_the_shell_reaches_the_named_servers_of_an_engine_and_warns_of_the
         assert (result.stdout, "warning" in result.stderr) == ("1\n", False)
 
 
+@pytest.mark.long
 async def test_the_console_shows_and_ends_the_lockout_of_another_node(tmp_path):
     async with LocalCluster(tmp_path, **LOGINS) as cluster:
         nodes = await cluster.roles()

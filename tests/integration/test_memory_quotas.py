@@ -86,6 +86,7 @@ async def test_a_node_counts_the_keys_of_a_received_snapshot(tmp_path):
         await wait_for_use(new, "app/*=4133/4000")
 
 
+@pytest.mark.long
 def test_a_lock_is_renewed_and_released_in_a_prefix_that_is_still_full_after_a_kill(tmp_path):
     def url_of(server):
         return f"vaylix://vaylix:vaylix@127.0.0.1:{server.address[1]}"

@@ -233,7 +233,7 @@ def test_ports_are_handed_out_once():
     assert len({*free_ports(2), *free_ports(2)}) == 4
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_server_keeps_out_the_servers_and_tools_of_other_machines(tmp_path):
     variables = nfs.environment(tmp_path / "nfs", separate_machines=True)
     data = f"--data-dir={tmp_path / 'data'}"

@@ -151,7 +151,7 @@ async def test_scripts_are_refused_where_they_cannot_be_confined(tmp_path, monke
         assert await client.ask("SET a 1") == "OK"
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_cluster_on_macos_serves_a_shell_on_windows(tmp_path):
     ports = free_ports(2)
     peers = ",".join(f"n{port}@127.0.0.1:{port}" for port in ports)

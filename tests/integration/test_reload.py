@@ -100,6 +100,7 @@ def test_a_reload_names_what_waits_or_is_overruled_and_audits_no_secret(tmp_path
     assert SECRET not in text
 
 
+@pytest.mark.long
 def test_a_pipe_is_not_read_again(tmp_path):
     def piped(name, text):
         os.mkfifo(path := tmp_path / name)
@@ -249,6 +250,7 @@ async def withdraw_without_a_majority(cluster, monkeypatch):
     return nodes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_password_that_is_withdrawn_without_a_majority_does_not_stay(
     tmp_path, monkeypatch, restarts

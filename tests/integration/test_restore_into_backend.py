@@ -195,6 +195,7 @@ async def test_a_backend_gets_hashes(site):
     assert await ask_redis("new", "sqlite", "HGETALL h") == [b"field", b"v"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("backend", ["sqlite", "on-wal"])
 async def test_a_cluster_changes_its_backend_with_the_restored_node_as_the_first(site, backend):
     async def have_uploaded():
@@ -389,6 +390,7 @@ async def test_an_unfinished_storage_starts_in_no_other_directory(site, monkeypa
     assert await site.ask("new", "outside", GET) == VALUE
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("backend", ["outside", "on-wal"])
 @pytest.mark.parametrize("step", ["replace_placeholders", "read_back"])
 @pytest.mark.parametrize("is_earlier", [False, True])

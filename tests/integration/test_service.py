@@ -123,7 +123,7 @@ def test_the_unit_restarts_a_failed_server_for_ever_with_a_pause() -> None:
     }
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_start_on_a_held_port_fails_and_leaves_nothing_that_piles_up(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "data"):
         pass
@@ -201,7 +201,7 @@ def test_the_command_of_the_timer_writes_a_new_verified_dump_or_fails(tmp_path: 
     assert len(list(nightly.glob("????-??-??T*Z.json"))) == 2
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_the_nightly_check_passes_only_if_there_is_a_backup(tmp_path: Path) -> None:
     text = UNIT.with_name("vaylix-verify.service").read_text()
     unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", text))

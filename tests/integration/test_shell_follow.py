@@ -209,6 +209,7 @@ def test_it_ends_quietly_although_nothing_changes(url, end, code, errors):
         assert (process.wait(), process.stderr.read()) == (code, errors)
 
 
+@pytest.mark.long
 def test_an_outage_is_noted_and_a_restart_brings_a_reset(tmp_path):
     flag = f"--port={free_ports(1)[0]}"
     with (

@@ -380,7 +380,7 @@ def test_long_work_shows_a_bar_on_a_terminal(
     assert bars[-1].endswith("100 %")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_bar_reaches_a_real_terminal_and_the_results_go_elsewhere(data: Path) -> None:
     terminal, device = pty.openpty()
     command = [sys.executable, "-m", "vaylix_server", "storage", "verify", f"--data-dir={data}"]

@@ -148,7 +148,7 @@ def test_an_empty_path_is_not_the_working_directory(
 # Another wrapping key
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_key_in_a_variable_can_be_changed_for_another_one(
     data: Path, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -523,7 +523,7 @@ def test_an_inherited_file_does_not_change_a_complete_command(
     assert "did you mean key-file" in refused.err
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("named_by", ["file", "variable"])
 def test_an_inherited_file_counts_only_for_the_directory_of_its_server(
     named_by, tmp_path, run, monkeypatch

@@ -104,7 +104,7 @@ def run_in_container(parent: Path, volumes: list[Path], lines: list[list[str]]) 
     return json.loads(done.stdout.removeprefix("mounted\n"))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_each_tool_works_on_a_volume_in_a_read_only_parent(tmp_path: Path) -> None:
     """Each tool gets two volumes, of which one has another volume at `wal/`."""
     site, parent = Site(tmp_path), tmp_path / "lib"

@@ -55,7 +55,7 @@ def test_where_no_directory_can_be_made(tmp_path: Path) -> None:
     assert str(tmp_path / "data") in errors
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("relative", [".", "wal"])
 def test_where_a_directory_became_unwritable(tmp_path: Path, relative: str) -> None:
     data = tmp_path / "data"

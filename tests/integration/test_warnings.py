@@ -134,6 +134,7 @@ async def test_checks_of_dumps_do_not_use_up_the_rate_limit_of_a_script(tmp_path
         assert await warnings_of(settings, *lines) == ""
 
 
+@pytest.mark.long
 async def test_the_console_has_the_same_warnings_and_recalls_no_password(tmp_path):
     async with shop(tmp_path) as settings, console_of(settings) as driver:
         await driver.see("One node, ready")

@@ -47,7 +47,7 @@ async def test_the_queue_of_a_transaction_counts_until_it_ends(tmp_path):
         assert await second.ask("EXEC") == ["OK"] * 3
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("commands", "reply"),
     [

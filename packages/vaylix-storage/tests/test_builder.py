@@ -224,7 +224,7 @@ def test_more_may_be_added_before_it_is_finished() -> None:
     open_log(vfs)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("data", "names"),
     [

@@ -230,7 +230,7 @@ def test_after_a_commit_that_failed_the_same_snapshot_or_a_later_one_is_taken() 
     assert call > 4
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
 def test_a_crash_while_it_is_taken_again_leaves_the_state_whole(
     data: Survival, names: Survival

@@ -129,7 +129,7 @@ def _borders(content: bytes) -> list[int]:
     return borders
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "file"),
     [

@@ -282,7 +282,7 @@ def check_that_it_opens(vfs: Disk, ways: Ways, before: Keyring) -> None:
         assert opens(vfs, old, before) or opens(vfs, new, before)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("ways", WAYS)
 def test_a_rewrap_survives_a_crash_at_every_call_and_continues(ways: Ways) -> None:
     for data, names in itertools.product(Survival, Survival):
@@ -321,7 +321,7 @@ def test_a_rewrap_survives_a_failure_at_every_call_and_continues(ways: Ways) -> 
             check_rewrapped(vfs, ways, before, old_key)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("ways", [same_file, same_file_elsewhere])
 def test_a_rewrap_that_continues_survives_a_crash_at_every_call(ways: Ways) -> None:
     """Two crashes, or a failure and a crash, at any two calls."""

@@ -369,7 +369,7 @@ def test_a_mount_point_is_migrated_within() -> None:
     assert run(DATA, vfs).outcome is MigrationOutcome.CURRENT
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arm", "data", "names"),
     [
@@ -538,7 +538,7 @@ def test_a_kill_at_every_call_loses_nothing() -> None:
     assert stop_at_every_call(MemoryVfs.crash_at, MemoryVfs.kill) > 60
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("restart", [MemoryVfs.kill, MemoryVfs.power_cut])
 def test_a_failure_of_every_call_loses_nothing(restart: Callable[[MemoryVfs], None]) -> None:
     assert stop_at_every_call(MemoryVfs.fail_at, restart) > 60

@@ -247,7 +247,7 @@ def test_a_copy_that_fails_in_a_volume_removes_only_its_own_files(sample: Sample
     assert vfs.exists(dump)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("cut", [None, *Survival])
 def test_a_crash_at_every_call_leaves_nothing_that_looks_whole(cut: Survival | None) -> None:
     for attempt in stops(MemoryVfs.crash_at):

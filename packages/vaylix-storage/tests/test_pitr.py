@@ -306,7 +306,7 @@ def test_histories_are_never_mixed() -> None:
     assert state_of(vfs, TARGET) == writer.states[3]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("moment", range(1, 20))
 def test_an_old_copy_reaches_as_far_as_the_archive(moment: int) -> None:
     """The node went on after the copy, so the archive has more of the copy's newest segment."""

@@ -297,7 +297,7 @@ def check_after_crash(
         assert not vfs.exists(STAGING)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("has_target", [False, True], ids=["new", "forced"])
 def test_a_call_that_fails_leaves_the_old_target_or_a_whole_new_one(*, has_target: bool) -> None:
     call = 0

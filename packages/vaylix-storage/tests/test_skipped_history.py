@@ -119,7 +119,7 @@ class MountPoint(MemoryVfs):
         super().rename(source, target)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("disk", [MemoryVfs, MountPoint])
 @pytest.mark.parametrize("cut", Survival)
 def test_a_repair_of_history_may_crash_at_each_call(disk, cut):

@@ -365,7 +365,7 @@ def test_any_replies_have_a_verdict_and_writes_continue_only_with_a_leader(facts
         assert leads or follows
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @given(views=st.lists(CLUSTERS, max_size=5))
 def test_the_journal_accepts_any_replies(views):
     journal = Journal()

@@ -22,7 +22,7 @@ def take_ports(_):
     return json.loads(subprocess.check_output([sys.executable, "-c", TAKE_PORTS]))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_parallel_processes_never_get_the_same_port():
     with ThreadPoolExecutor(PROCESSES) as pool:
         ports = [port for taken in pool.map(take_ports, range(PROCESSES)) for port in taken]

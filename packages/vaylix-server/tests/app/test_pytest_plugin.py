@@ -94,6 +94,7 @@ def test_the_recipe_of_the_guide_passes(tmp_path):
     assert run_pytest(tmp_path, {"test_visits.py": recipe}).startswith("1 passed")
 
 
+@pytest.mark.long
 def test_each_test_gets_a_new_server_whatever_the_user_has_set(tmp_path):
     (config := tmp_path / "vaylix.toml").write_text("not TOML")
     variables = {
@@ -108,6 +109,7 @@ def test_each_test_gets_a_new_server_whatever_the_user_has_set(tmp_path):
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("test", [UNUSED, FAILED_START], ids=["unused", "failed start"])
 def test_the_fixture_loads_no_server_unless_used_and_reports_a_failed_start(tmp_path, test):
     files = {"conftest.py": CONFTEST, "test_service.py": test}

@@ -115,6 +115,7 @@ async def test_a_restore_after_a_start_from_an_older_copy_continues_its_database
     await assert_taken(site, b"new")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["pitr", "backup", "writes in a base", "first upload pruned"])
 async def test_a_restore_asks_if_the_source_has_written_since_a_drill_began(site, way) -> None:
     await serve(site, "a", b"old")
@@ -159,6 +160,7 @@ async def test_a_directory_that_has_never_uploaded_passes_its_parent_on(site, fi
     await assert_taken(site, b"new")
 
 
+@pytest.mark.long
 async def test_a_cluster_from_the_copy_of_a_replaced_node_knows_its_parent(site) -> None:
     await serve_as_cluster(site, "a", b"old")
     (site.path / "copy").mkdir()
@@ -179,6 +181,7 @@ async def test_a_cluster_from_the_copy_of_a_replaced_node_knows_its_parent(site)
     await assert_asks(site, b"new", b"restored")
 
 
+@pytest.mark.long
 async def test_each_database_of_a_sequence_of_recipes_is_taken(site, monkeypatch) -> None:
     # Each has run for longer than a look at a copy takes.
     monkeypatch.setattr(choice, "_BRIEF_OVERLAP_MS", 0)

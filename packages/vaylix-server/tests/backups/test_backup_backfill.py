@@ -101,6 +101,7 @@ async def test_writes_during_a_slow_listing_are_uploaded(site, monkeypatch) -> N
     assert_no_gap(site, time)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("compared_nodes")
 async def test_a_restart_of_all_nodes_leaves_no_gap(site) -> None:
     cluster = LocalCluster(site.path, **site.settings)
@@ -158,6 +159,7 @@ async def test_a_backfill_that_hangs_delays_no_new_write(site, monkeypatch) -> N
     assert_no_gap(site, time)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT, errno.EIO], ids=errno.errorcode.get)
 async def test_a_backfill_gives_its_space_to_new_writes(site, monkeypatch, code) -> None:
     def refuse_beyond_the_capacity(_name, size) -> None:
@@ -218,6 +220,7 @@ async def test_a_closed_gap_yields_only_if_it_is_large_and_the_store_stays_full(
     assert periods(site) == (2 if is_deleted else 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("seconds", "left"), [(full_store.RECOUNT_SECONDS, 2), (0, 0)])
 @pytest.mark.parametrize("deleter", ["the node", "another node"])
 async def test_a_second_closed_gap_stays_until_the_store_can_have_noticed_a_deletion(

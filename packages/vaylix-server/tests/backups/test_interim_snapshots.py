@@ -243,6 +243,7 @@ async def test_a_copy_knows_its_interim_snapshot(tmp_path):
         assert len(indexes(server.data)) == 1
 
 
+@pytest.mark.long
 async def test_a_tool_reads_more_segments_than_it_may_open(tmp_path, monkeypatch):
     monkeypatch.setattr(snapshotter, "_REPLAY_BYTES", 1024)
     async with running(tmp_path, snapshot_wal_bytes=8 * 1024) as server:

@@ -86,6 +86,7 @@ async def test_restarts_keep_the_recovery_window(site, setup) -> None:
     assert snapshots(data) == [*earlier, regular[-1] + 5]
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("compared_nodes")
 async def test_restarts_of_a_cluster_keep_the_recovery_window(tmp_path) -> None:
     cluster, windows = LocalCluster(tmp_path, wal_retain_segments=2), []

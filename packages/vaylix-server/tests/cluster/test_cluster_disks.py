@@ -222,7 +222,7 @@ def test_a_leader_with_a_slow_disk_says_so_and_hands_over_to_a_quick_one(count, 
     simulate(scenario, count=count)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("others", [(0.8, 0.8), (0.5, 0.5), (0, 0.8), (0, HUNG)])
 def test_a_leader_with_a_slow_disk_stays_unless_a_majority_is_much_quicker(others) -> None:
     async def scenario(world):

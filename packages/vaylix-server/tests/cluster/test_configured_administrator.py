@@ -87,6 +87,7 @@ def leads(node):
     return node.server.services.cluster._driver.status.is_active_leader
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("user", ["vaylix", "operator"])
 async def test_new_credentials_on_all_nodes_are_logged_once(tmp_path, monkeypatch, user):
     async with formed(tmp_path) as cluster:
@@ -107,6 +108,7 @@ async def test_new_credentials_on_all_nodes_are_logged_once(tmp_path, monkeypatc
         assert has_password(leader, ALTERED, user)
 
 
+@pytest.mark.long
 async def test_passwords_that_differ_are_all_logged(tmp_path):
     async with formed(tmp_path) as cluster:
         nodes = cluster.nodes
@@ -119,6 +121,7 @@ async def test_passwords_that_differ_are_all_logged(tmp_path):
         assert any(has_password(nodes[0], password) for password in passwords)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("configured", "expected"), [(FIRST, ALTERED), (SECOND, ALTERED), (THIRD, THIRD)]
 )

@@ -310,6 +310,7 @@ async def test_a_restore_avoids_the_bases_since_the_last_agreement(tmp_path):
     assert (data, "a node whose data differed" in output) == (None, True)
 
 
+@pytest.mark.long
 async def test_a_node_that_has_diverged_uploads_pieces_but_no_base(tmp_path):
     (key := tmp_path / "key").write_text("ab" * 32)
     cluster = LocalCluster(tmp_path, data_check_interval_seconds=1)

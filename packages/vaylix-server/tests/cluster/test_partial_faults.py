@@ -112,6 +112,7 @@ async def test_a_leader_hands_over_if_a_majority_loses_the_writes_that_it_forwar
         assert [await node.ask(LARGE) for node in (one, other)] == [Ok(), Ok()]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["one is down", "they are cut apart"])
 async def test_a_leader_whose_entries_get_lost_stays_and_reports_if_the_others_cannot_elect(
     tmp_path, fault

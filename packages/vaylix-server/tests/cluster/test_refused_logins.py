@@ -42,6 +42,7 @@ async def lock_out(node, user, password):
     assert (await log_in(node, user, password)).code == "SRV-031"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("fault", "mode"), [("paused", "redirect"), ("cut off", "serve")])
 async def test_a_lockout_ends_when_the_node_learns_the_password(tmp_path, monkeypatch, fault, mode):
     settings = {"follower_mode": mode, "listen": "resp=127.0.0.1:0,consul=127.0.0.1:0"}

@@ -99,7 +99,7 @@ async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp
     assert steps == ["issued", "old_retired"]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("by_snapshot", [False, True])
 async def test_a_member_that_misses_several_removals_comes_back_by_itself(
     tmp_path, monkeypatch, by_snapshot

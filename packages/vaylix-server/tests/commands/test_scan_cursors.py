@@ -58,7 +58,7 @@ async def test_pages_are_the_same_with_and_without_foreign_keys(tmp_path, ask, h
     assert sorted(key for page in found[0] for key in page.keys) == sorted(OWN)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("has_engine", [False, True])
 async def test_a_page_of_only_foreign_keys_advances_and_names_none(tmp_path, has_engine):
     # The table skips keys without the prefix of the pattern, so its pages cover more of them.

@@ -68,7 +68,7 @@ def test_a_server_with_a_memory_limit_works_on_without_a_free_descriptor(tmp_pat
         resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs the prlimit of Linux")
 def test_the_memory_limit_sees_growth_without_a_free_descriptor(tmp_path):
     def memory_bytes():
@@ -101,7 +101,7 @@ print(asyncio.run(memory_bytes(sys.argv[1])))
 """
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_program_may_reuse_all_descriptors_between_two_embedded_servers(tmp_path):
     program = [sys.executable, "-c", EMBEDDING_PROGRAM, tmp_path]
     assert int(subprocess.check_output(program)) > 0
