@@ -179,6 +179,7 @@ def test_each_range_holds_four_samples_of_the_default_scrape():
     assert [where for where, length in ranges.items() if length < 4 * SCRAPE_SECONDS] == []
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
 @pytest.mark.parametrize("scrape_seconds", [15, SCRAPE_SECONDS])
 def test_stalled_writes_alert_whenever_the_scrapes_come(tmp_path, scrape_seconds):
@@ -220,6 +221,7 @@ def documented(heading):
     return names
 
 
+@pytest.mark.medium
 def test_the_page_lists_exactly_the_metrics_and_alerts_that_exist(scraped):
     histograms = {name.removesuffix("_bucket") for name in scraped if name.endswith("_bucket")}
     others = {name for name in scraped if name.rpartition("_")[0] not in histograms}
@@ -285,6 +287,7 @@ def test_the_page_lists_exactly_the_reasons_of_health():
     assert {"awaiting_leader", "directory_lost", "log_failed", "memory_low"} <= found
 
 
+@pytest.mark.medium
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
 def test_prometheus_accepts_every_query_and_fires_the_alerts_that_it_should(tmp_path):
     rules = [

@@ -69,6 +69,7 @@ def down():
         yield f"127.0.0.1:{bound.getsockname()[1]}"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_down_first", [True, False])
 @pytest.mark.parametrize(
     ("fault", "told"),

@@ -216,6 +216,7 @@ def test_a_bounded_number_of_doubts_is_remembered_for_a_second():
     assert [doubts.repeats(name, 2) for name in (b"0", b"k")] == [True, False]
 
 
+@pytest.mark.medium
 async def test_a_watcher_behind_a_round_robin_balancer_sees_deletes_across_a_failover(tmp_path):
     async with LocalCluster(tmp_path, listen=LISTEN) as cluster:
         with ExitStack() as stack:

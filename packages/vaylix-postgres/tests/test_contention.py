@@ -60,6 +60,7 @@ async def test_stored_and_removed_keys_are_locked_in_one_order(postgres: Postgre
     await store.close()
 
 
+@pytest.mark.medium
 async def test_batches_on_different_keys_never_abort_each_other(postgres: Postgres) -> None:
     url = postgres.new_database()
     attempts = []

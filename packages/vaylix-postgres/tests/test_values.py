@@ -35,6 +35,7 @@ def settings_for(url: str) -> Settings:
     )
 
 
+@pytest.mark.medium
 async def test_a_read_fetches_the_needed_values_up_to_the_limit(postgres: Postgres) -> None:
     url, entries = postgres.new_database(), dict.fromkeys((b"a", b"b", b"c"), Entry(b"12345", 7, 9))
     await filled(url, entries)

@@ -120,6 +120,7 @@ def test_a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority(count, st
     simulate(scenario, count=count, ack_timeout_seconds=60)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("own", "others"), [(2, 2), (4, 2), (20, 1)])
 def test_a_leader_stays_while_all_disks_are_slow(own, others) -> None:
     async def scenario(world):
@@ -205,6 +206,7 @@ async def keep_writing(world, seconds: float, writers: int = 3) -> None:
     await asyncio.gather(*(run() for _ in range(writers)))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("count", "writers"), [(3, 1), (3, 3), (5, 1)])
 def test_a_leader_with_a_slow_disk_says_so_and_hands_over_to_a_quick_one(count, writers) -> None:
     async def scenario(world):

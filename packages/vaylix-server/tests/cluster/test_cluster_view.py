@@ -48,6 +48,7 @@ async def test_leader_and_follower_tell_a_dead_voter_from_a_living_one(tmp_path)
         await view(other, {dead: "ok"}, failure_tolerance="1", warning="none")
 
 
+@pytest.mark.medium
 async def test_an_emptied_member_is_told_from_a_dead_one_until_it_has_joined_again(
     tmp_path,
 ) -> None:

@@ -229,6 +229,7 @@ async def test_the_mode_belongs_to_the_connection_and_both_kinds_of_client_work(
         assert metrics(follower).forwards_sent == 51
 
 
+@pytest.mark.medium
 async def test_reads_logins_and_rights_on_a_lagging_follower_are_current(
     tmp_path, monkeypatch
 ) -> None:

@@ -105,6 +105,7 @@ def test_a_node_that_fails_whenever_it_leads_waits_ever_longer():
     simulate(scenario)
 
 
+@pytest.mark.medium
 def test_a_transfer_that_fails_is_repeated_ever_more_rarely():
     async def scenario(world):
         async with prioritized(world, 1, 1, 5) as (leader, *_):
@@ -125,6 +126,7 @@ def test_a_transfer_that_fails_is_repeated_ever_more_rarely():
     simulate(scenario)
 
 
+@pytest.mark.medium
 def test_a_voter_that_lags_waits_and_does_not_keep_the_next_best_from_leading():
     async def scenario(world):
         async with prioritized(world, 0, 2, 3) as (_, second, best):

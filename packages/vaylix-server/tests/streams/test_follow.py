@@ -153,6 +153,7 @@ async def test_renewals_wait_for_the_beat_which_keeps_a_quiet_cursor_usable(tmp_
         assert stream.mirror.reset_count == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("size_bytes", "history_bytes"), [(4000, 1 << 24), (4000, 1 << 18), (100_000, 1 << 24)]
 )
