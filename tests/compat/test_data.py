@@ -548,7 +548,7 @@ async def test_evictions_are_replayed_and_differ_from_deletes_in_a_backup(archiv
     assert " evicted" in site.tool("history", min(noted["evicted"])).stdout
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @each_archive("restored")
 async def test_a_backup_with_a_restored_database_restores_again(archive: Path, tmp_path: Path):
     unpack(archive, tmp_path)

@@ -62,6 +62,7 @@ async def test_a_file_that_has_followed_one_change_does_not_undo_the_next(tmp_pa
         await server.login("vaylix", ALTERED)
 
 
+@pytest.mark.long
 async def test_a_cluster_keeps_an_altered_password_until_the_configured_one_changes(tmp_path):
     async with LocalCluster(tmp_path, disable_auth=False, password=FIRST) as cluster:
         leader, node, _ = await cluster.roles()

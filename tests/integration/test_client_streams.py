@@ -212,6 +212,7 @@ async def test_a_follower_has_no_gap_and_no_repeat_across_a_failover(kind, tmp_p
             assert await numbers(watch, 30) == [*range(11, 41)]
 
 
+@pytest.mark.long
 @both
 async def test_a_silent_server_is_noticed_by_its_missing_beats(kind, tmp_path, monkeypatch):
     monkeypatch.setattr(watches, "_POLL_SECONDS", 1.0)

@@ -42,6 +42,7 @@ async def shell(url, password, user="new"):
     return process.returncode
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("fault", "mode"), [("paused", "serve"), ("cut off", "redirect")])
 async def test_clients_reach_a_node_that_knows(tmp_path, monkeypatch, fault, mode):
     async with with_outdated_node(tmp_path, monkeypatch, fault, follower_mode=mode) as (nodes, _):

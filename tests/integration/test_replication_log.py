@@ -111,7 +111,7 @@ class Writer:
         )
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @given(st.data())
 def test_it_reads_like_the_log_in_memory_also_after_a_power_cut(data: st.DataObject) -> None:
     vfs, model = data_vfs(), MemoryLog()

@@ -262,6 +262,7 @@ def test_a_loss_of_the_permission_ends_it_with_the_refusal(server, url, client):
     assert re.fullmatch(r"\[SRV-017\] .+; .+\n", errors)
 
 
+@pytest.mark.long
 def test_a_server_without_history_refuses_follow_and_serves_watch(tmp_path):
     with ServerProcess(tmp_path, "--watch-history-bytes=0") as server:
         with shell(url_of(server), "follow", "k") as process:

@@ -71,7 +71,7 @@ def lasting(key: bytes, milliseconds: int) -> vtp.Command:
     return vtp.Set(key, b"v", expiration=Expiration(TimeUnit.MILLISECONDS, milliseconds))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_a_segment_ends_at_the_size_that_is_asked_for(tmp_path: Path) -> None:
     small, usual = tmp_path / "small", tmp_path / "usual"
     with ServerProcess(small, SMALL) as server, server.admin() as client:
@@ -86,7 +86,7 @@ def test_a_segment_ends_at_the_size_that_is_asked_for(tmp_path: Path) -> None:
         assert sealed(usual) == {}
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_segments_beyond_a_size_go_with_a_snapshot_and_not_before(tmp_path: Path) -> None:
     data = tmp_path / "data"
     flags = (SMALL, MANY_SEGMENTS, "--wal-retain-bytes=12000")
@@ -145,7 +145,7 @@ def test_nothing_is_removed_that_cannot_be_archived(tmp_path: Path) -> None:
         assert len(list((timeline / "snapshots").iterdir())) == 2
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_expired_keys_are_freed_unread_at_the_configured_interval(tmp_path: Path) -> None:
     flag = "--expiration-sweep-interval-seconds"
     with (

@@ -146,7 +146,7 @@ def test_nothing_is_kept_after_what_did_not_fit() -> None:
     assert list(kept.read(1, LAST_INDEX)) == BATCHES[:1]
 
 
-@pytest.mark.medium
+@pytest.mark.long
 def test_small_frames_take_no_more_memory_than_their_bound() -> None:
     assert KEPT_BYTES_MAX == 64 * 1024 * 1024
     bytes_max = 2 * 1024 * 1024

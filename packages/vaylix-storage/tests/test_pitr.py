@@ -38,7 +38,7 @@ STEPS = st.lists(
 )
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(STEPS)
 def test_every_entry_of_any_history_can_be_restored(steps: list[list[bytes] | str]) -> None:

@@ -151,7 +151,7 @@ class Pair:
                 assert sorted(key for _, key in order.items()) == sorted(table.keys_in(CROWDED))
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_random_changes_leave_both_tables_equal(seed: int, *, fails: bool) -> None:

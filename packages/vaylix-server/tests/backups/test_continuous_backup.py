@@ -587,7 +587,7 @@ async def test_a_config_gives_the_keys_and_an_empty_volume_is_filled_in_place(si
         assert await client.ask(vtp.Get(b"k")) == vtp.Value(b"1")
 
 
-@pytest.mark.medium
+@pytest.mark.long
 @pytest.mark.usefixtures("compared_nodes")
 async def test_a_lost_cluster_begins_again_on_its_first_node_only(site) -> None:
     async with LocalCluster(site.path / "old", **site.settings) as old:

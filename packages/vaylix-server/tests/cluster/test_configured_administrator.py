@@ -142,6 +142,7 @@ async def test_a_late_node_replaces_an_altered_password_only_with_a_new_one(
         assert has_password(leader, expected)
 
 
+@pytest.mark.long
 async def test_a_snapshot_shows_that_the_new_password_was_logged_before(tmp_path):
     async with formed(tmp_path) as cluster:
         last, *others = cluster.nodes
@@ -179,6 +180,7 @@ async def stop_after_its_request(node, patch):
     await node.stop()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("by_snapshot", [False, True])
 async def test_a_node_that_stops_after_its_request_undoes_no_later_change(
     tmp_path, monkeypatch, by_snapshot

@@ -23,7 +23,7 @@ from vaylix_storage import ENTRY_OVERHEAD_BYTES, Keyspace
 MIB = 1024 * 1024
 
 
-@pytest.mark.medium
+@pytest.mark.long
 async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path, monkeypatch):
     """The limit is a little above what the process holds already."""
     measured = resident_bytes()
