@@ -59,7 +59,7 @@ READS = (
 )
 
 
-@pytest.mark.long
+@pytest.mark.medium
 async def test_a_standby_answers_no_read_and_a_read_only_primary_answers_all(pair) -> None:
     async def dump(store):
         return [view async for view in store.snapshot()]

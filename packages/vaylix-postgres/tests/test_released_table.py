@@ -44,7 +44,7 @@ async def test_every_key_and_user_is_there(
         await contents.check_versions(client)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.parametrize("archive", DUMPS.values(), ids=list(DUMPS))
 async def test_a_pg_dump_has_every_key_hash_and_shared_user(
     archive: Path, postgres: Postgres, tmp_path: Path

@@ -151,9 +151,11 @@ class Pair:
                 assert sorted(key for _, key in order.items()) == sorted(table.keys_in(CROWDED))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fails", [False, True])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(
+    "seed",
+    [pytest.param(n, marks=pytest.mark.long if n else pytest.mark.medium) for n in range(4)],
+)
 def test_random_changes_leave_both_tables_equal(seed: int, *, fails: bool) -> None:
     pair = Pair(seed, fails=fails)
     steps = [pair.write, pair.transaction, pair.iterate, pair.reclaim] * 4

@@ -36,8 +36,13 @@ def simulate(seed: int, monkeypatch, steps: int = STEPS) -> None:
     world.run(steps)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(int(os.environ.get("VAYLIX_BACKUP_SEEDS", "4"))))
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, marks=pytest.mark.long if seed else pytest.mark.medium)
+        for seed in range(int(os.environ.get("VAYLIX_BACKUP_SEEDS", "4")))
+    ],
+)
 def test_every_offered_time_restores_what_was_committed_then(seed, monkeypatch) -> None:
     simulate(seed, monkeypatch)
 
